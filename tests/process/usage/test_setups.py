@@ -171,6 +171,38 @@ def test_pools_do_not_share_a_module_that_an_initializer_imports_first(
             assert [k.apply(main.rates) for k in (one, two, one)] == [(1, 1), (2, 2), (1, 1)]
 
 
+IN_PLACE = """
+import numpy
+
+class Options:
+    __slots__ = ("rate",)
+
+options, weights, grid = Options(), numpy.zeros(2), numpy.zeros(4).reshape(2, 2)
+
+def set_rate(value):
+    options.rate = weights[0] = grid[1, 1] = value
+
+def rates():
+    return getattr(options, "rate", 0), weights[0], grid[1, 1]
+"""
+
+
+def test_pools_do_not_share_the_arrays_and_slots_of_a_module(connect, tmp_path, monkeypatch):
+    pytest.importorskip("numpy")
+    (tmp_path / "arrays_of_pools.py").write_text(IN_PLACE)
+    monkeypatch.syspath_prepend(tmp_path)
+    module, rc = importlib.import_module("arrays_of_pools"), connect()
+    try:
+        with (
+            rc.pool(initializer=module.set_rate, initargs=[1]) as one,
+            rc.pool(initializer=module.set_rate, initargs=[2]) as two,
+        ):
+            assert [set(k.apply(module.rates)) for k in (one, two, one)] == [{1}, {2}, {1}]
+            assert rc[:].apply_sync(module.rates) == [(0, 0, 0)] * 2
+    finally:
+        del sys.modules["arrays_of_pools"]
+
+
 def test_the_initializer_of_a_pool_is_in_the_keys_of_its_cached_results(
     connect, main, tmp_path
 ):

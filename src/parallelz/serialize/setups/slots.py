@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
-from types import FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from parallelz.serialize.by_value.contents import are_same
@@ -30,6 +30,9 @@ State = Any
 
 ENVIRONMENT_WORDS = frozenset(["environ", "putenv", "load_dotenv"])
 """Code with one of these names may set environment variables."""
+
+ARRAY_BYTES_MAX = 16 * 2**20
+"""Of all watched arrays together. Each is copied, even if the step only reads it."""
 
 _MAPPINGS = (dict, defaultdict, OrderedDict, Counter)
 _CONTAINERS = (*_MAPPINGS, list, deque, set)
@@ -113,6 +116,40 @@ class _Content(Slot):
             self.holder.extend(state)
 
 
+class _Member(Slot):
+    """An attribute in ``__slots__``."""
+
+    def __init__(self, holder: object, member: MemberDescriptorType) -> None:
+        super().__init__(holder, member.__qualname__)
+        self._member = member
+
+    def read(self) -> State:
+        try:
+            return self._member.__get__(self.holder)
+        except AttributeError:
+            return MISSING
+
+    def write(self, state: State) -> None:
+        if state is not MISSING:
+            self._member.__set__(self.holder, state)
+        elif self.read() is not MISSING:
+            self._member.__delete__(self.holder)
+
+
+class _Elements(Slot):
+    """The values in a numpy array that owns its memory, so that no other process sees them."""
+
+    def read(self) -> State:
+        return self.holder.copy()
+
+    def write(self, state: State) -> None:
+        array, was_writable = self.holder, self.holder.flags.writeable
+        if array.shape == state.shape:  # undoing a resize could free memory that views use
+            array.flags.writeable = True
+            array[...] = state
+            array.flags.writeable = was_writable
+
+
 class _Directory(Slot):
     """The working directory, which may have been deleted."""
 
@@ -156,6 +193,9 @@ class Reach:
         self._words = {"__init__", "__new__", "__call__", "__post_init__", *words}
         self._tables: dict[int, tuple[Any, dict[str, object]]] = {}  # of modules and classes
         self._contents: dict[Slot, list[object]] = {}
+        self._members: dict[Slot, State] = {}
+        self._arrays: dict[Slot, State] = {}
+        self._array_bytes = 0
         self._bound: dict[Slot, State] = {}
         self._read: set[str] = set()
         self.only_assigned: set[str] = set()
@@ -179,17 +219,26 @@ class Reach:
                 is_import = old is MISSING and type(new) is ModuleType  # happens only once
                 if old is not new and not is_import and not name.startswith("__"):
                     yield kind(holder, name), old
+        yield from self._changes_of_objects()
+        if _Directory().read() != self._directory:
+            yield _Directory(), self._directory
+        if self._words & ENVIRONMENT_WORDS:  # otherwise a library has set them for itself
+            for name, _ in self._environment.items() ^ dict(os.environ).items():
+                yield _Item(os.environ, name), self._environment.get(name, MISSING)
+
+    def _changes_of_objects(self) -> Iterator[tuple[Slot, State]]:
         # An import that `imports` does not see may have added to a registry, for all setups.
         has_imported = any(map(self._is_own, sys.modules.keys() - self._imported))
         for slot, items in self._contents.items():
             present = slot.read()
             if not are_same(present[: len(items)] if has_imported else present, items):
                 yield slot, items
-        if _Directory().read() != self._directory:
-            yield _Directory(), self._directory
-        if self._words & ENVIRONMENT_WORDS:  # otherwise a library has set them for itself
-            for name, _ in self._environment.items() ^ dict(os.environ).items():
-                yield _Item(os.environ, name), self._environment.get(name, MISSING)
+        for slot, old in self._members.items():
+            if slot.read() is not old:
+                yield slot, old
+        for slot, array in self._arrays.items():
+            if slot.holder.tobytes() != array.tobytes():
+                yield slot, array
 
     def _walk(self, waiting: list[object]) -> None:
         seen: dict[int, object] = {id(current_injected_globals().namespace): None}
@@ -221,10 +270,28 @@ class Reach:
                 self._note_table(value)
             return list(value.__bases__)
         if kind in _RECORDS or self._is_own(kind.__module__):
-            with contextlib.suppress(AttributeError):  # it has slots
-                return kind, value.__getattribute__("__dict__")
-            return [kind]
+            return self._visit_instance(value)
+        if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
+            return self._visit_array(value)
         return _wrapped_by(value)
+
+    def _visit_instance(self, value: object) -> Iterator[object]:
+        yield type(value)
+        with contextlib.suppress(AttributeError):  # it has only slots
+            yield value.__getattribute__("__dict__")
+        for base in type(value).__mro__:
+            if "__slots__" in vars(base) and self._is_own(base.__module__):
+                for member in vars(base).values():
+                    if type(member) is MemberDescriptorType:
+                        slot = _Member(value, member)
+                        yield self._members.setdefault(slot, slot.read())
+
+    def _visit_array(self, array: Any) -> Iterable[object]:  # noqa: ANN401 - numpy is optional
+        slot, fits = _Elements(array), self._array_bytes + array.nbytes <= ARRAY_BYTES_MAX
+        if fits and array.flags.owndata and array.flags.writeable and slot not in self._arrays:
+            self._arrays[slot] = slot.read()
+            self._array_bytes += array.nbytes
+        return [array.base]
 
     def _visit_function(self, function: FunctionType) -> Iterator[object]:
         home = function.__globals__
