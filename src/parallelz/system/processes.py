@@ -74,6 +74,16 @@ def latest_pid() -> int:
         return 0
 
 
+def may_have_had_child() -> bool:
+    """Return False if this process has never collected a child that had ended."""
+    with contextlib.suppress(OSError, IndexError):
+        # The system keeps no account of children that are ignored.
+        if _IS_LINUX and signal.getsignal(signal.SIGCHLD) != signal.SIG_IGN:
+            page_faults = _read("self/stat").rpartition(b")")[2].split()[8]  # cminflt
+            return page_faults != b"0"
+    return True
+
+
 class ProcessTree:
     """A snapshot of the processes of this host."""
 

@@ -1,5 +1,10 @@
 """How often an engine looks after its tasks."""
 
+import subprocess
+import sys
+
+import pytest
+
 from parallelz.engine.tasks import monitor
 
 
@@ -52,3 +57,24 @@ def test_short_items_get_one_look_in_a_period_unless_they_have_programs(monkeypa
     for has_child in (True, False):  # noqa: B007 - `_has_child` reads it
         task_monitor.begin(abs, 0.8)
         assert task_monitor.tick() == monitor.PERIOD_S
+
+
+SEARCHES = """
+import os
+from unittest import mock
+from parallelz.engine.tasks import monitor
+
+if os.fork():  # as an engine does, the child starts without earlier children
+    os.wait()
+else:
+    with mock.patch.object(monitor, "ProcessTree", wraps=monitor.ProcessTree) as search:
+        for _ in range(2):
+            with monitor.TaskMonitor([], running=lambda: "a task").stopping({"a task": 2.0}):
+                print(search.call_count)
+            os.system("true")  # it could have left a daemon
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems always search")
+def test_stopping_searches_the_host_only_if_the_engine_has_had_a_child():
+    assert subprocess.check_output([sys.executable, "-c", SEARCHES]).split() == [b"0", b"1"]

@@ -312,6 +312,10 @@ class TaskMonitor:
 
     def _programs(self, *, finds_daemons: bool = True) -> list[Process]:
         """Return the processes of the running task; an earlier server's are not among them."""
+        # A search reads every process of the host. If hundreds of cancelled engines do that at
+        # once, they overrun their grace and are killed.
+        if not (self._has_programs or _has_child() or processes.may_have_had_child()):
+            return []
         tree, pid, since_s = ProcessTree(), os.getpid(), self._created_s - processes.tick_s()
         family = tree.family(pid, self._owner if finds_daemons else "", since_s)
         members = {each.pid for each in family if each.parent != pid or not _is_helper(each)}
