@@ -75,6 +75,13 @@ def test_all_engines_are_the_usual_number_of_jobs() -> None:
     assert joblib.effective_n_jobs(64) == 2
 
 
+@pytest.mark.parametrize("n_jobs", [None, -1, -2, 2])
+def test_jobs_do_not_run_in_the_program_if_only_one_engine_is_there(rc, n_jobs) -> None:
+    with joblib.parallel_config(backend="parallelz", view=rc.load_balanced_view(rc.ids[:1])):
+        pids = joblib.Parallel(n_jobs=n_jobs)([joblib.delayed(os.getpid)()])
+    assert pids == [rc[rc.ids[0]].apply_sync(os.getpid)]
+
+
 def test_what_a_job_raises_is_raised_and_the_backend_can_be_used_again() -> None:
     def fail_at_seven(x: int) -> int:
         if x == 7:

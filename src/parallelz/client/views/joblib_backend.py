@@ -136,15 +136,18 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return backend
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Return how many batches run at the same time, at most one per engine."""
+        """Return how many batches may run at once: one per engine, but 1 only if asked."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
-        engine_count = max(self._count_engines(), 1)
+        if n_jobs == 1:
+            return 1
+        engine_count = self._count_engines()
         if n_jobs is None:
             n_jobs = engine_count
         count = engine_count + 1 + n_jobs if n_jobs < 0 else min(n_jobs, engine_count)
-        # With 1, joblib would run the batches in this process, which lacks the setup.
-        return max(count, 2 if self._is_set_up else 1)
+        # With 1, joblib would run the batches in this process. That must not depend on how many
+        # engines are there at this moment: some may be starting, or being replaced.
+        return max(count, 2)
 
     def _count_engines(self) -> int:
         if self._view is not None:
