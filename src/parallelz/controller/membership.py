@@ -388,19 +388,18 @@ class Membership:
         is_heard = any(link.routing_id is not None for link in session.links)
         if is_heard and verdict is Verdict.AWAY:
             return  # an engine connects `bulk` again only after the task that it runs
-        grace_s = self.limits.away_grace_s
+        is_client = session.role == "client"
+        grace_s = self.limits.client_grace_s if is_client else self.limits.away_grace_s
         cause = f"{host} has been unreachable for {grace_s:g} s: no sign of life from it"
         if verdict is Verdict.DEAD:
             grace_s, cause = self._report_wait_s(session), ENDED
-        elif session.role == "client":
-            grace_s = self.limits.client_grace_s
-        elif session.is_stopped:
+        elif session.is_stopped and not is_client:
             grace_s *= STOPPED_FACTOR
             cause = f"it has been {verdict.value} for {grace_s:g} s"
         if session.id not in self._suspects:
             self._suspects[session.id] = (now_s + grace_s, cause, session)
             session.silent_since_s = now_s
-            if session.role == "client" and verdict is Verdict.STOPPED:
+            if is_client and verdict is Verdict.STOPPED:
                 self.pauses.note_stopped_client(session, now_s)
 
     def _report_wait_s(self, dead: Session) -> float:

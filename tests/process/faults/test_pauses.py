@@ -37,6 +37,16 @@ WITH_CLUSTER = """
 with parallelz.Cluster(n=1, store="none", profile_dir="profile", **options) as rc:
     assert rc.load_balanced_view().map_sync(work, range(8)) == expected
 """
+# The other host is a fake: the client only names another one when it connects.
+AS_IF_ON_A_LAPTOP = """
+import parallelz.transport.sockets
+
+options |= {"store": "none", "profile_dir": "profile", "controller_ip": "127.0.0.1"}
+with parallelz.Cluster(n=1, **options):
+    parallelz.transport.sockets.host_id = lambda: "laptop"
+    with parallelz.Client(profile_dir="profile") as rc:
+        assert rc.load_balanced_view().map_sync(work, range(8)) == expected
+"""
 
 
 def wait_until(condition):
@@ -93,6 +103,17 @@ def test_paused_workers_end_when_their_program_is_killed(tmp_path):
 def test_a_cluster_says_that_it_goes_on_and_keeps_results_without_a_history(tmp_path):
     with stopped_program(tmp_path, WITH_CLUSTER) as (program, workers):
         wait_until(lambda: "the engines keep running" in (tmp_path / "said").read_text())
+        (tmp_path / "open").touch()
+        wait_until(lambda: not states_of(workers[:1]))
+        time.sleep(PAUSE_S / 2)
+        program.send_signal(signal.SIGCONT)
+        assert program.wait(TIMEOUT_S) == 0, (tmp_path / "said").read_text()
+
+
+def test_a_program_on_another_host_gets_its_results_without_a_history(tmp_path):
+    with stopped_program(tmp_path, AS_IF_ON_A_LAPTOP) as (program, workers):
+        logs = list((tmp_path / "profile").rglob("*.log"))
+        wait_until(lambda: any("broke: it is away" in log.read_text() for log in logs))
         (tmp_path / "open").touch()
         wait_until(lambda: not states_of(workers[:1]))
         time.sleep(PAUSE_S / 2)
