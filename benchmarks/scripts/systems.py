@@ -3,6 +3,8 @@
 Each function imports its library itself, so that a script pays for no other.
 """
 
+import functools
+import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -28,11 +30,31 @@ def _joblib(count: int) -> Iterator[Map]:
 def _dask(count: int) -> Iterator[Map]:
     from distributed import Client
 
+    @functools.cache
+    def scattered(function: Callable[[Any], Any]) -> object:
+        return client.scatter(function, broadcast=True, hash=False)
+
+    def run_batch(batch: Sequence[Any], function: Callable[[Any], Any]) -> list[Any]:
+        return [function(item) for item in batch]
+
+    def parallel_map(function: Callable[[Any], Any], items: Sequence[Any]) -> list[Any]:
+        # dask's manual advises batches and `scatter`. Otherwise each item would be a task that
+        # brings its own copy of the function's globals.
+        size = math.ceil(len(items) / (4 * count))  # as in `multiprocessing`
+        batches = [items[start : start + size] for start in range(0, len(items), size)]
+        futures = client.map(
+            run_batch,
+            client.scatter(batches, hash=False),
+            function=scattered(function),
+            pure=False,
+        )
+        return [result for batch in client.gather(futures) for result in batch]
+
     # Otherwise dask divides the memory among the workers, and pauses those that need more.
     with Client(
         n_workers=count, threads_per_worker=1, memory_limit=0, dashboard_address=None
     ) as client:
-        yield lambda function, items: client.gather(client.map(function, items, pure=False))
+        yield parallel_map
 
 
 def _cluster(count: int) -> Iterator[Map]:
