@@ -38,9 +38,10 @@ def import_library(name: str) -> None:
 @contextlib.contextmanager
 def without_own_modules() -> Iterator[None]:
     """Raise NotShareable if the block imports one of the user's files."""
-    before = set(sys.modules.values())
+    before = set(map(_file_of, sys.modules.copy().values()))
     yield
-    for file in filter(is_own_file, map(_file_of, set(sys.modules.values()) - before)):
+    after = set(map(_file_of, sys.modules.copy().values()))
+    for file in filter(is_own_file, after - before):
         raise NotShareable(f"a library imports your file {file}")
 
 
