@@ -4,7 +4,8 @@ The guard sits between the login and the controller. Its standard input comes fr
 the other host (`launch.ssh.controller_login`). If the keeper is silent or gone, the controller
 continues for a while, because the keeper may return with a new login: then a new guard replaces
 this one, and its controller restores everything that is recorded. If the keeper does not
-return, the guard stops the controller in the normal way and leaves nothing behind.
+return, the guard kills the controller and leaves nothing behind. An orderly stop would record
+the unfinished tasks as lost, although the keeper's laptop may only be asleep.
 """
 
 from __future__ import annotations
@@ -219,9 +220,10 @@ class Guard:
         now_s = time.monotonic()
         if self._orders is not None and now_s > self._heard_s + remote.SILENCE_S:
             self._wait_for_return(f"the keeper has been silent for {remote.SILENCE_S:g} s")
-        if self._end_by_s is not None and now_s > self._end_by_s:
+        if self._end_by_s is not None and now_s > self._end_by_s and not self._is_lost:
             self._is_lost = True
-            self._end(process, "the keeper is gone")
+            logger.info("= stops the controller: the keeper is gone")
+            process.kill()
         if self._kill_by_s is not None and now_s > self._kill_by_s:
             process.kill()
 
