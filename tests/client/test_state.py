@@ -58,7 +58,14 @@ def answer(message: Message) -> list[Said]:
             return []
 
 
-NOTHING = {"completed": None, "received": None, "engine_id": None, "ename": None, "evalue": ""}
+NOTHING = {
+    "completed": None,
+    "received": None,
+    "engine_id": None,
+    "ename": None,
+    "evalue": "",
+    "traceback": None,
+}
 RECORDS: list[dict[str, object]] = [
     {**NOTHING, "msg_id": "x-1", "status": "ok", "completed": 1.0, "engine_id": 2},
     {**NOTHING, "msg_id": "x-2", "status": "error", "ename": "KeyError", "evalue": "k"},

@@ -332,6 +332,7 @@ class Client:
         *,
         block: Literal[True] = True,
         interactive: bool | None = None,
+        widget: object = None,
     ) -> None: ...
 
     @overload
@@ -342,9 +343,9 @@ class Client:
         *,
         block: Literal[False],
         interactive: bool | None = None,
+        widget: object = None,
     ) -> Future[None]: ...
 
-    @ipyparallel_keywords
     def wait_for_engines(
         self,
         n: int = 1,
@@ -352,6 +353,7 @@ class Client:
         *,
         block: bool = True,
         interactive: bool | None = None,
+        widget: object = None,
     ) -> Future[None] | None:
         """Wait until there are `n` engines.
 
@@ -364,6 +366,8 @@ class Client:
             engines have joined.
         interactive
             Whether to show a progress bar. None: only in a notebook, if it takes a while.
+        widget
+            Has no effect.
 
         Raises
         ------
@@ -1195,7 +1199,7 @@ class Client:
         metadata: object = None,
         block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         *,
-        function: UserFunction | None = None,
+        function: Callable[..., object] | None = None,
         **flags: object,
     ) -> AsyncResult:
         """Submit recorded tasks again, from any client and any run of the cluster.

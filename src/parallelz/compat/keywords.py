@@ -62,7 +62,6 @@ _ALIASES: dict[str, dict[str, Alias]] = {
     },
     "Client.close": {"linger": _ignore},
     "Client.get_result": {"indices_or_msg_ids": _renamed("ids")},
-    "Client.wait_for_engines": {"widget": _ignore},
     "Cluster.__init__": {
         "controller_args": _refused(
             "Cluster() takes no controller_args: use keywords, such as controller_ip='*' for"

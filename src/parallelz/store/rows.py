@@ -282,8 +282,9 @@ def legible(record: dict[str, object]) -> dict[str, object]:
 
 def _error_columns(error: ErrorInfo) -> Row:
     """Return the columns of an error. A retry that has succeeded only has a traceback."""
-    named = (error.ename, error.evalue) if error.ename or error.evalue else (None, None)
-    return (*named, error.traceback)
+    if error.traceback and not (error.ename or error.evalue):
+        return None, None, error.traceback
+    return error.ename, error.evalue, error.traceback
 
 
 def _number(value: float) -> float | None:

@@ -44,6 +44,7 @@ def bypass_log(db: sqlite3.Connection) -> None:
             raise
     else:
         db.execute("PRAGMA locking_mode = EXCLUSIVE")  # or a reader could delay each commit
+        db.execute("PRAGMA synchronous = FULL")  # this journal needs it to survive a power loss
 
 
 def open_for_reading(path: Path) -> sqlite3.Connection:
