@@ -684,9 +684,8 @@ class Client:
         track: object = None,
     ) -> ResultValue:
         """Assign a part of a sequence to a name on each engine; see `DirectView.scatter`."""
-        return self._direct(targets).scatter(
-            key, seq, dist, flatten, block=self._is_blocking(block)
-        )
+        view = self._direct(targets)
+        return view.scatter(key, seq, dist, flatten, block=self._is_blocking(block))
 
     def gather(
         self,

@@ -218,8 +218,6 @@ class Engine:
         self._left_handlers = SignalHandlers(own, lambda: self._runner.running is not None)
 
     def _link(self, name: LinkName) -> PeerLink[ToEngine]:
-        end_s, span_s = self._options.job_times_s
-        count_max = self._options.engine_count_max
         return PeerLink(
             self._info,
             name,
@@ -233,9 +231,9 @@ class Engine:
             depot="" if self._kept is None else self._kept.files.id,
             peer=replace(
                 peer_info(),
-                engine_count_max=count_max,
-                job_end_s=end_s,
-                job_span_s=span_s,
+                engine_count_max=self._options.engine_count_max,
+                job_end_s=self._options.job_times_s[0],
+                job_span_s=self._options.job_times_s[1],
                 memory_limit=self._options.memory_limit or 0,
                 available_bytes=self._available_bytes,
             ),

@@ -2,8 +2,12 @@
 
 import shutil
 
+import pytest
+
 from parallelz import Cluster
 from parallelz.store.folding import URGENT_BYTES_MAX
+
+pytestmark = pytest.mark.process
 
 ITEM_BYTES = 500_000
 

@@ -8,7 +8,10 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-pytestmark = pytest.mark.filterwarnings("error::parallelz.ParallelzWarning")
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.filterwarnings("error::parallelz.ParallelzWarning"),
+]
 
 
 def refilled(length=2, count=7):

@@ -4,6 +4,8 @@ import pytest
 
 from parallelz import Cluster
 
+pytestmark = pytest.mark.process
+
 COUNTING = """
 events, triggered = get_ipython().events, []
 events.trigger = lambda *args, real=events.trigger: (triggered.append(args[0]), real(*args))

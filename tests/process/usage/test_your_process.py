@@ -10,6 +10,8 @@ import pytest
 
 from parallelz.system.signal_delay import signal_delay
 
+pytestmark = pytest.mark.process
+
 TIMEOUT_S = 120
 
 
