@@ -116,7 +116,8 @@ def test_postgresql_history(
         with psycopg.connect(url) as db:
             db.execute(gzip.decompress((stored / "history.sql.gz").read_bytes()))
             db.execute("CREATE VIEW public.mine AS SELECT * FROM parallelz.tasks")
-            db.execute("CREATE INDEX by_name ON parallelz.tasks (name)")
+            (table,) = db.execute("SELECT to_regclass('parallelz.task_rows')::text").fetchone()
+            db.execute(f"CREATE INDEX by_name ON {table or 'parallelz.tasks'} (name)")
         with Cluster(n=1, profile_dir=profile, store=url) as rc:
             if not is_signed:
                 (task,) = json.loads((stored / "tasks-stop.json").read_text())["ids"]["first"]
@@ -130,7 +131,10 @@ def test_postgresql_history(
             count = len(rc.hub_history())
         with psycopg.connect(url) as db:
             assert db.execute("SELECT count(*) FROM public.mine").fetchone() == (count,)
-            rows = db.execute("SELECT * FROM parallelz.tasks ORDER BY seq").fetchall()
+            # A release with that table has stored slices, which are one row for many tasks.
+            rows = db.execute(
+                f"SELECT * FROM {table or 'parallelz.tasks'} ORDER BY seq"
+            ).fetchall()
             db.execute("DROP VIEW public.mine")
         with contextlib.closing(PostgresStore(url, SIGNER)) as store:
             store.apply([map_submission(0, [b"item"] * 5)])

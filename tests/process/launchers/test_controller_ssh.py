@@ -137,7 +137,7 @@ def test_the_history_is_kept_over_there(tmp_path: Path) -> None:
         assert controller.cwd() == str(tmp_path)
         variables = controller.environ()
         assert (variables["SET_UP"], variables["COLOUR"]) == ("yes", "dark blue")
-        assert "= message from the other host: noise" in log_of(cluster)
+        assert "noise" in log_of(cluster).splitlines()
     wait_for_end(controller)
     assert not (tmp_path / "near" / "parallelz.sqlite").exists()
     with sqlite3.connect(tmp_path / "far" / "parallelz.sqlite") as database:
