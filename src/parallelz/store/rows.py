@@ -17,6 +17,7 @@ from typing import Any, assert_never
 import msgspec
 
 from parallelz.ids import TaskId, session_of, task_id_of
+from parallelz.protocol.first_errors import first_error_in
 from parallelz.protocol.messages import ErrorInfo, SubmitMap, SubmitTask, TaskOptions
 from parallelz.protocol.slices import times_at
 from parallelz.store.record import (
@@ -282,7 +283,7 @@ def legible(record: dict[str, object]) -> dict[str, object]:
 
 def _error_columns(error: ErrorInfo) -> Row:
     """Return the columns of an error. A retry that has succeeded only has a traceback."""
-    if error.traceback and not (error.ename or error.evalue):
+    if not error.ename and first_error_in(error.traceback):
         return None, None, error.traceback
     return error.ename, error.evalue, error.traceback
 
