@@ -19,8 +19,8 @@ import importlib
 from parallelz import moved_modules
 from parallelz.system.joblib_hook import register_with_joblib
 
-__version__ = "0.3.0"
-version_info = (0, 3, 0)
+__version__ = "0.4.0"
+version_info = (0, 4, 0)
 
 
 _HOMES = {
