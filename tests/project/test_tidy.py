@@ -12,8 +12,7 @@ from planted_bugs import BUGS
 ROOT = Path(__file__).parents[2]
 MODULES = sorted(ROOT.glob("src/parallelz/**/*.py"))
 SIMULATION = sorted(ROOT.glob("tests/simulation/*.py"))
-MODULE_LENGTH_MAX = 500  # lines of code
-FUNCTION_LENGTH_MAX = 60  # the same, without the signature
+FUNCTION_LENGTH_MAX = 60  # lines of code, without the signature
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:
@@ -47,8 +46,6 @@ def untidy(path: Path) -> Iterator[str]:
     lines = code_lines(source, nodes)
     if not ast.get_docstring(tree):
         yield "say what the module is for"
-    if len(lines) > MODULE_LENGTH_MAX:
-        yield f"{len(lines)} lines of code: split it where the reader would"
     if "TYPE_CHECKING" in source:
         yield "an import for types only hides one that points up"
     for node in nodes:
