@@ -110,8 +110,8 @@ def test_a_controller_that_dies_too_often_takes_its_cluster_with_it_and_says_why
             time.sleep(0.01)
         read_until(
             process,
-            "ipclusterz: the controller was killed by signal 9 (SIGKILL). It ended 10 times"
-            " in a row just after its start, so it is not started again. Its last words:",
+            "ipclusterz: the controller was killed by signal 9 (SIGKILL). It was restarted"
+            " 10 times within 10 minutes, so it is not started again. Its last words:",
         )
         assert process.wait(TIMEOUT_S) == 1
     assert shell.processes() == []

@@ -24,14 +24,9 @@ from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts
 from parallelz.launch.launcher import Place
 from parallelz.launch.local import engines
-from parallelz.launch.local.controller import (
-    KILLED_LIFE_S,
-    SHORT_LIFE_S,
-    SHORT_LIVES_MAX,
-    LocalController,
-    short_lives_after,
-)
+from parallelz.launch.local.controller import LocalController
 from parallelz.system.process_signals import SIGKILL
+from parallelz.system.restart_limit import RESTARTS_MAX
 
 TIMEOUT_S = 10
 SAY_READY = (
@@ -116,24 +111,6 @@ def begin(
     return controller
 
 
-@pytest.mark.parametrize(
-    ("was_killed", "life_s"), [(False, SHORT_LIFE_S), (True, KILLED_LIFE_S)]
-)
-def test_who_keeps_dying_right_after_its_start_is_not_started_again(
-    was_killed: bool, life_s: float
-) -> None:
-    code = -SIGKILL if was_killed else 1
-    assert short_lives_after(SHORT_LIVES_MAX - 1, code, life_s / 2) == SHORT_LIVES_MAX
-    assert short_lives_after(SHORT_LIVES_MAX - 1, code, life_s) == 0
-
-
-def test_who_was_of_use_in_between_is_always_started_again() -> None:
-    count = 0
-    for n in range(1000):
-        count = short_lives_after(count, 1, 0.0 if n % SHORT_LIVES_MAX else 2 * SHORT_LIFE_S)
-        assert count < SHORT_LIVES_MAX
-
-
 @pytest.mark.process
 def test_a_killed_controller_is_started_again_and_written_down(
     made: list[ScriptController], tmp_path: Path, told: Told
@@ -163,19 +140,19 @@ def test_a_controller_that_dies_all_the_time_is_given_up_with_its_first_and_last
     controller.kill()
     assert ended.wait(TIMEOUT_S)
     assert (controller.state, controller.poll(), controller.has_failed) == ("after", 3, True)
-    restarts = [told.next() for _ in range(SHORT_LIVES_MAX)]
+    restarts = [told.next() for _ in range(RESTARTS_MAX)]
     assert all("started again" in text for text in restarts)
     assert told.next() == controller.explain_end()
     assert controller.explain_end().startswith(
-        "the controller ended with exit code 3. It ended 10 times in a row just after its"
-        " start, so it is not started again. Its last words:\n\n"
+        "the controller ended with exit code 3. It was restarted 10 times within 10"
+        " minutes, so it is not started again. Its last words:\n\n"
     )
     assert "no more" in controller.explain_end()
     log = controller.log.read_text()
     assert log.startswith(
         f"the cause\n= the controller {WAS_KILLED}; another one begins here\n"
     )
-    assert log.count("no more") == SHORT_LIVES_MAX
+    assert log.count("no more") == RESTARTS_MAX
 
 
 @pytest.mark.process
@@ -291,7 +268,7 @@ def test_a_controller_is_started_again_as_soon_as_there_is_room(
 ) -> None:
     controller = begin(made, tmp_path)
     before = controller.pid
-    attempts = iter(range(SHORT_LIVES_MAX + 1))
+    attempts = iter(range(RESTARTS_MAX + 1))
     start = subprocess.Popen
 
     def start_if_there_is_room(*args: Any, **kwargs: Any) -> subprocess.Popen[bytes]:
@@ -302,7 +279,7 @@ def test_a_controller_is_started_again_as_soon_as_there_is_room(
     monkeypatch.setattr(engines, "RETRY_PAUSE_MIN_S", 0.0)  # nor does it grow
     monkeypatch.setattr(subprocess, "Popen", start_if_there_is_room)
     controller.kill()
-    for _ in range(SHORT_LIVES_MAX + 1):
+    for _ in range(RESTARTS_MAX + 1):
         assert "No space left" in told.next()
     assert "started again (pid" in told.next()
     assert controller.state == "running"

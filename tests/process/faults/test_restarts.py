@@ -109,10 +109,10 @@ def test_a_controller_that_dies_too_often_is_given_up_and_everybody_learns_why(
         controller.explain_end()
     ]
     assert (
-        "It ended 10 times in a row just after its start, so it is not started again."
+        "It was restarted 10 times within 10 minutes, so it is not started again."
         in caplog.messages[-1]
     )
-    why = "the controller has ended: .* It ended 10 times in a row just after its start"
+    why = "the controller has ended: .* It was restarted 10 times within 10 minutes"
     assert ended.wait(TIMEOUT_S)  # nobody waits for what cannot come any more
     submit = partial(rc.apply, abs, [-1])
     for call in (waiting.get, rc.queue_status, submit, cluster.connect_client_sync):

@@ -13,6 +13,7 @@ import contextlib
 import logging
 import os
 import signal
+import time
 from typing import Self
 
 from parallelz import settings
@@ -24,26 +25,13 @@ from parallelz.launch.local.engines import LocalProcess
 from parallelz.launch.local.tombstone import Tombstone
 from parallelz.system.children import number_for_child, wait_for_pipe
 from parallelz.system.process_signals import SIGKILL
+from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import read_secrets
 
 logger = logging.getLogger(__name__)
 
-SHORT_LIFE_S = 5.0
-KILLED_LIFE_S = 0.5  # the same for a killed one, which says little about the next
-SHORT_LIVES_MAX = 10  # in a row
-
-
 ENDS_WHEN_ASKED = (0, -signal.SIGTERM, -signal.SIGINT)
 """Exit codes of a controller that was told to end, perhaps before it could handle that."""
-
-
-def short_lives_after(count: int, returncode: int, lasted_s: float) -> int:
-    """Return how many controllers in a row have died immediately, after one more death.
-
-    The total number of deaths does not matter, as long as each controller lives for a while.
-    """
-    life_min_s = KILLED_LIFE_S if returncode == -SIGKILL else SHORT_LIFE_S
-    return count + 1 if lasted_s < life_min_s else 0
 
 
 class LocalController(LaunchedController, LocalProcess):
@@ -57,7 +45,8 @@ class LocalController(LaunchedController, LocalProcess):
 
     def _configure(self) -> None:
         self._ready_fd: int | None = None
-        self._short_lives_count = -1  # only replacements count
+        self._restart_limit = RestartLimit()
+        self._may_restart = True
         self._verdict = ""  # why it was not restarted
         self._tombstone: Tombstone | None = None
 
@@ -151,9 +140,7 @@ class LocalController(LaunchedController, LocalProcess):
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
         if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
             return False
-        self._short_lives_count = short_lives_after(
-            self._short_lives_count, returncode, lasted_s
-        )
+        self._may_restart = self._restart_limit.allows_restart(time.monotonic())
         how = describe_code(returncode)
         if self._replace(self._changing_facts, how):
             return True
@@ -164,15 +151,13 @@ class LocalController(LaunchedController, LocalProcess):
             # The cluster may have been stopped meanwhile, or the file cannot be read now.
             with contextlib.suppress(ClusterError, OSError):
                 secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
-                self._tombstone = Tombstone(secrets, f"it {how}. {self._verdict}")
+                reason = describe_end("it", returncode, self.log, more=self._verdict)
+                self._tombstone = Tombstone(secrets, reason)
         return False
 
     def _open_successor(self, facts: ClusterFacts, heading: str) -> bool:
-        if self._short_lives_count >= SHORT_LIVES_MAX:
-            self._verdict = (
-                f"It ended {SHORT_LIVES_MAX} times in a row just after its start, so it is not"
-                " started again."
-            )
+        if not self._may_restart:
+            self._verdict = self._restart_limit.verdict
             return False
         try:
             self._open(self._command(resume=True), heading=heading)

@@ -1,0 +1,36 @@
+"""The rule by which a process that fails again and again is given up."""
+
+from __future__ import annotations
+
+from collections import deque
+
+RESTARTS_MAX = 10
+WINDOW_S = 600.0
+
+
+class RestartLimit:
+    """Allows `count_max` restarts within any ten minutes.
+
+    It does not matter how long each process lived, because a hopeless one may fail late, for
+    example when it has read a large history. Rare failures never add up.
+    """
+
+    def __init__(self, count_max: int = RESTARTS_MAX) -> None:
+        self._count_max = count_max
+        self._restarts_s: deque[float] = deque(maxlen=count_max)
+
+    def allows_restart(self, now_s: float) -> bool:
+        """Return whether a process that has just failed may start again; if so, count that."""
+        is_full = len(self._restarts_s) == self._count_max
+        if is_full and now_s - self._restarts_s[0] < WINDOW_S:
+            return False
+        self._restarts_s.append(now_s)
+        return True
+
+    @property
+    def verdict(self) -> str:
+        """The sentence that explains a refusal. Show the process's own error with it."""
+        return (
+            f"It was restarted {self._count_max} times within {WINDOW_S / 60:.0f} minutes, so"
+            " it is not started again."
+        )
