@@ -23,7 +23,8 @@ def test_each_rank_is_an_engine(monkeypatch) -> None:
     options = EngineOptions(labels=("big",), file_wait_s=90.0)
     command = MPIEngines(PLACE, 4, options=options, launcher_options=mpi)._command("/logs")
     assert command == [
-        *["srun", "-n", "4", "--mpi=pmix", "/opt/python", "-m", "parallelz.engine.process"],
+        *["srun", "-n", "4", "--mpi=pmix", "/opt/python"],
+        *["-P", "-m", "parallelz.engine.process"],
         *["--file", "/p/security/ipcontrollerz-7-engine.json"],
         *["--mpi", "mpi4py", "--log-dir", "/logs"],
         *["--options", '{"labels":["big"],"file_wait_s":90.0}'],

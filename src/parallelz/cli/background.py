@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import BinaryIO, TextIO, cast
 
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.system.forks import FORKS_SAFELY, flush_streams, fork
 from parallelz.system.process_groups import lead_session
 from parallelz.system.process_signals import send_signal
@@ -85,7 +86,7 @@ def _run_again(argv: Sequence[str]) -> int:
         return children.inherited_file(int(number))
     reader, writer = os.pipe()
     process = children.start(
-        [sys.executable, "-P", "-m", "parallelz.cli.ipclusterz", *argv],
+        [*module_command("parallelz.cli.ipclusterz"), *argv],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -13,6 +13,7 @@ from typing import IO, Any
 
 from parallelz.cli import common
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.transport.login.multiplexer import in_thread
 from parallelz.transport.login.script import Site
 from parallelz.transport.login.visit import Visit
@@ -59,7 +60,7 @@ def _run_here(argv: list[str]) -> Iterator[tuple[str, Any]]:
             lines.put((kind, line.decode(errors="replace")))
         lines.put(None)
 
-    command = [sys.executable, "-P", "-m", "parallelz.cli.ipclusterz", *argv]
+    command = [*module_command("parallelz.cli.ipclusterz"), *argv]
     with children.start(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         readers = [
             in_thread(read, "out", process.stdout),

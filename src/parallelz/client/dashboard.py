@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-import sys
 import weakref
 from html import escape
 from pathlib import Path
@@ -17,6 +16,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.transport.security import read_connection_file
 
 END_TIMEOUT_S = 5.0
@@ -51,7 +51,7 @@ class Dashboard:
 
     def __init__(self, order: Order) -> None:
         process = children.start(
-            [sys.executable, "-m", "parallelz.dashboard.server"],
+            module_command("parallelz.dashboard.server"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )

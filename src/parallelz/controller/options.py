@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -14,6 +13,7 @@ from parallelz.options.option import Option, as_arguments, as_flags
 from parallelz.options.values import to_count, to_grace, to_seconds
 from parallelz.protocol.connection import Heartbeat
 from parallelz.store.choice import HistoryOptions
+from parallelz.system.commands import module_command
 from parallelz.transport.addresses import NetworkOptions
 
 
@@ -120,9 +120,7 @@ def controller_command(
     flags
         Those of `controller_parser`, and the program's own.
     """
-    # -P prevents the controller from importing a random.py of the user.
-    program = [python or sys.executable, "-P", "-m", module]
-    return [*program, *as_flags(**flags), *as_arguments(options)]
+    return [*module_command(module, python), *as_flags(**flags), *as_arguments(options)]
 
 
 def controller_parser(module: str) -> argparse.ArgumentParser:

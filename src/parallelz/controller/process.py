@@ -31,6 +31,7 @@ from parallelz.options.option import as_arguments, from_json
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.choice import HistoryOptions, to_store
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.system.descriptors import allow_open_files
 from parallelz.system.job_control import write_to_stderr_of
 from parallelz.system.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
@@ -173,7 +174,7 @@ def recorder_command(
     database = settings.database_file(args.profile_dir, args.cluster_id)
     copied = [] if args.log_file is None else ["--log-file", str(args.log_file)]
     return [
-        *(sys.executable, "-m", "parallelz.controller.recorder_process", *copied),
+        *(*module_command("parallelz.controller.recorder_process"), *copied),
         *(*as_arguments(history), "--path", str(database)),
         *("--run", run_key(secrets), "--cluster", f"{args.profile_dir}:{args.cluster_id}"),
         *("--parent-pid", str(os.getpid())),

@@ -27,6 +27,7 @@ from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.serialize.modules import uploaded_files
 from parallelz.system.children import inherited_file
+from parallelz.system.commands import import_from_working_directory
 from parallelz.system.cores import affinity
 from parallelz.system.files import open_fd
 from parallelz.system.forks import FORKS_SAFELY
@@ -177,8 +178,7 @@ def _run(
     if args.log_file is not None and not options.keeps_streams:
         copy_log(args.log_file, *OWN_LOGGERS)
     route_through_stat()  # for the cache, before the user's code imports these functions
-    if sys.path[0] != "":
-        sys.path.insert(0, "")  # to import modules from the working directory, as at a prompt
+    import_from_working_directory()
     plan = Plan(
         info,
         args.log_dir,

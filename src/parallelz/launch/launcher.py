@@ -17,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import pkgutil
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
@@ -39,6 +38,7 @@ from parallelz.launch.names import (
 )
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.options.values import nearest
+from parallelz.system.commands import module_command
 from parallelz.system.log_tee import LOG_LINES_SHOWN, last_lines
 from parallelz.system.process_groups import IS_POSIX, not_on_windows
 from parallelz.system.signal_names import name_of
@@ -385,7 +385,7 @@ def engines_command(
 
     `python` is the interpreter; "": that of this process.
     """
-    program = [python or sys.executable, "-m", "parallelz.engine.process"]
+    program = module_command("parallelz.engine.process", python)
     file = place.connection_file("engine")
     return [*program, *as_flags(file=file, **flags), *as_arguments(options)]
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from parallelz.sidecars.program import Given, run
+from parallelz.system.commands import import_from_working_directory
 from parallelz.system.cores import thread_variables, usable_core_count
 
 
@@ -18,6 +19,7 @@ async def serve(given: Given, answer: Callable[[str], None]) -> None:
     import dask
     import distributed
 
+    import_from_working_directory()
     kind: str
     options: dict[str, Any]
     kind, engine_count, options = pickle.loads(given.options)

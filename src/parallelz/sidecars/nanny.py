@@ -24,6 +24,7 @@ from types import FrameType
 
 from parallelz.sidecars.program import Given
 from parallelz.sidecars.start import Answer, Order
+from parallelz.system.commands import module_command
 from parallelz.system.descriptors import allow_open_files
 from parallelz.system.pids import process_started
 from parallelz.system.process_groups import lead_session, session_of
@@ -155,7 +156,7 @@ def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
         socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
     sidecar = subprocess.Popen(
-        [sys.executable, "-m", order.module], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        module_command(order.module), stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert sidecar.stdin is not None
     given = Given(order.options, ip, order.memory_limit, directory, socket_directory)

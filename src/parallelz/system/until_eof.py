@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Sequence
 
+from parallelz.system.commands import module_command
 from parallelz.system.process_groups import lead_group
 
 _SCRIPT = """\
@@ -28,7 +29,7 @@ exit $code
 def until_eof(command: Sequence[str]) -> list[str]:
     """Return a command line that runs `command` in this way, and has its exit code."""
     if sys.platform == "win32":
-        return [sys.executable, "-P", "-m", __name__, *command]
+        return [*module_command(__name__), *command]
     return ["sh", "-c", _SCRIPT, "sh", *command]
 
 

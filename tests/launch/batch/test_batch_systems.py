@@ -42,7 +42,8 @@ def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) ->
 
 
 COMMAND = (
-    "python3 -m parallelz.engine.process --file /p/security/ipcontrollerz-c-engine.json -n 4"
+    "python3 -P -m parallelz.engine.process"
+    " --file /p/security/ipcontrollerz-c-engine.json -n 4"
     " --log-dir /p/log/engines-1/job-2 --pass-signals --controller-wait-s 1800 --drain-s 60"
     """ --options '{"labels":["gpu"],"file_wait_s":90.0,"core_share":1,"job_drain_s":60}'"""
 )

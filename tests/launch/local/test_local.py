@@ -89,7 +89,7 @@ def test_a_controller_is_told_who_it_is_and_whose() -> None:
 
 def test_engines_are_told_where_their_controller_is() -> None:
     assert LocalEngines(PLACE, 3)._command("/p/log/x") == [
-        *(sys.executable, "-m", "parallelz.engine.process"),
+        *(sys.executable, "-P", "-m", "parallelz.engine.process"),
         *("--file", str(Path("/p/security/ipcontrollerz-big-engine.json")), "-n", "3"),
         *("--wait-s", "0", "--log-dir", "/p/log/x", "--parent-pid", "17"),
     ]

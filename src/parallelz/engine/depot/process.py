@@ -23,6 +23,7 @@ from parallelz.options.values import size_text
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.transfers import PIECE_BYTES, WINDOW_COUNT
 from parallelz.system import children, forks
+from parallelz.system.commands import module_command
 from parallelz.system.log_tee import LOG_FORMAT
 from parallelz.system.memory import usable_memory_bytes
 from parallelz.system.process_groups import IS_POSIX, lead_group, not_on_windows
@@ -122,7 +123,7 @@ class DepotProcess:
         arguments = [str(self.files.directory), str(alive_fd), json.dumps(self._port)]
         try:
             process = children.start(
-                [sys.executable, "-m", __name__, *arguments],
+                [*module_command(__name__), *arguments],
                 files=[alive_fd, self._fd],
                 stdin=subprocess.PIPE,
                 apart="group",

@@ -41,6 +41,7 @@ from parallelz.protocol.states import LEAKED
 from parallelz.sidecars import start as sidecars
 from parallelz.system import children, forks, processes
 from parallelz.system.backoff import Backoff
+from parallelz.system.commands import module_command
 from parallelz.system.cores import CORES_VARIABLE, thread_variables, usable_core_count
 from parallelz.system.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
 from parallelz.system.forks import flush_streams
@@ -294,7 +295,7 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
     """
     session_id = new_session_id()
     started, files = CrashLog(), plan.output_files()
-    command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
+    command = [*module_command("parallelz.engine.process"), "--orders"]
     command += as_flags(session_id=session_id, n=plan.engine_count, replacement=is_replacement)
     command += as_flags(log_dir=plan.log_dir, log_file=plan.log_file, depot_dir=plan.depot_dir)
     started_fd, *output_fds = map(children.number_for_child, [started.fd, *files])

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import Sequence
 
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.transport.tunnel import SSHServer, Tunnel
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
@@ -37,7 +37,7 @@ def run_through(server: SSHServer, info: ConnectionInfo, arguments: Sequence[str
         file = tunnel.directory / "ipcontrollerz-engine.json"  # the directory is private
         file.touch(0o600)
         file.write_bytes(tunnel.info.encode())
-        command = [sys.executable, "-m", "parallelz.engine.process", "--file", str(file)]
+        command = [*module_command("parallelz.engine.process"), "--file", str(file)]
         command += [*arguments, "--parent-pid", str(os.getpid())]
         engines = children.start(command)  # if a signal comes now, they end with this process
         code = children.pass_signals_until_exit(engines, STOP_SIGNALS)

@@ -1,0 +1,49 @@
+"""The command lines of our own processes."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+
+_PACKAGES = ("site-packages", "dist-packages")
+
+
+def module_arguments(module: str) -> list[str]:
+    """Return the arguments with which a Python runs one of our modules.
+
+    The working directory stays off `sys.path`, where a user's random.py would replace the
+    standard module. A process that runs the user's code calls `import_from_working_directory`.
+    """
+    return ["-P", "-m", module]
+
+
+def module_command(module: str, python: str = "") -> list[str]:
+    """Return the command that runs one of our modules, by default with this Python."""
+    return [python or sys.executable, *module_arguments(module)]
+
+
+def orphan_command(module: str) -> list[str]:
+    """Return a command that runs a module in a process for which nobody has to wait.
+
+    It forks before any library is loaded, which is safe on macOS, too.
+    """
+    code = (
+        "import os, runpy, sys; os.fork() and os._exit(0);"
+        " runpy.run_module(sys.argv.pop(), run_name='__main__', alter_sys=True)"
+    )
+    return [sys.executable, "-P", "-c", code, module]
+
+
+def import_from_working_directory() -> None:
+    """Put the working directory on `sys.path`, between the standard library and the packages.
+
+    IPython has it there, too. So numpy never imports a user's numbers.py. After `os.chdir`,
+    imports search the new directory, and then the first one.
+    """
+    directories = [""]
+    with contextlib.suppress(FileNotFoundError):  # it was deleted
+        directories.append(os.getcwd())
+    places = (n for n, each in enumerate(sys.path) if os.path.basename(each) in _PACKAGES)
+    place = next(places, len(sys.path))
+    sys.path[place:place] = [each for each in directories if each not in sys.path[:place]]
