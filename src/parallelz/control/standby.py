@@ -16,6 +16,7 @@ import msgspec
 from parallelz.control.watcher_access import open_watcher, stored_order
 from parallelz.launch.cluster_file import NoCluster, ProcessId
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.system.pids import is_alive, wait_for_end
 from parallelz.transport.login.calls import Reply, encode
 
@@ -24,7 +25,7 @@ from parallelz.transport.login.calls import Reply, encode
 def standing_by(socket_dir: str) -> Iterator[None]:
     """Start another watcher for a cluster if this process dies within the block."""
     me = ProcessId.current()
-    python = [sys.executable, "-P", "-m", __name__, socket_dir, str(me.pid), me.started]
+    python = [*module_command(__name__), socket_dir, str(me.pid), me.started]
     command = ["/bin/sh", "-c", 'read line; exec "$@"', "standby", *python]
     with children.start(command, stdin=subprocess.PIPE, apart="session") as standby:
         try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-import sys
 from multiprocessing import connection
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.launch.visitors import on_another_node
 from parallelz.system import children
+from parallelz.system.commands import module_command
 from parallelz.system.file_locks import locked
 from parallelz.system.privacy import is_private
 from parallelz.transport.login.calls import Reply, encode
@@ -55,7 +55,7 @@ def stored_order(socket_dir: str) -> Order | None:
 
 
 def _start_watcher(order: Order) -> bytes:
-    command, pipe = [sys.executable, "-P", "-m", "parallelz.control.watcher"], subprocess.PIPE
+    command, pipe = module_command("parallelz.control.watcher"), subprocess.PIPE
     watcher = children.start(command, stdin=pipe, stdout=pipe, stderr=pipe, apart="daemon")
     in_thread(watcher.wait)
     children.give_input(watcher, encode(order))

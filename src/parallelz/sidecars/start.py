@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.forks import orphan_command
+from parallelz.system.commands import orphan_command
 from parallelz.system.process_groups import IS_POSIX, not_on_windows
 from parallelz.system.processes import OWNER_VARIABLE
 from parallelz.transport.addresses import LOOPBACK, Listening, own_addresses

@@ -191,18 +191,6 @@ def reap_until(pid: int) -> int:
             return os.waitstatus_to_exitcode(status)
 
 
-def orphan_command(module: str) -> list[str]:
-    """Return a command that runs a module in a process for which nobody has to wait.
-
-    It forks before any library is loaded, which is safe on macOS, too.
-    """
-    code = (
-        "import os, runpy, sys; os.fork() and os._exit(0);"
-        " runpy.run_module(sys.argv.pop(), run_name='__main__', alter_sys=True)"
-    )
-    return [sys.executable, "-c", code, module]
-
-
 def flush_streams() -> None:
     """Flush the standard output and error, if they are open."""
     for stream in (sys.stdout, sys.stderr):

@@ -22,6 +22,7 @@ from parallelz.launch.batch.template import fill, template_text
 from parallelz.launch.launcher import Place
 from parallelz.options.option import Option, as_arguments
 from parallelz.options.values import to_size
+from parallelz.system.commands import module_command
 
 FILES = "/run/parallelz"  # where pods find the files of the Secret
 VARIABLES, CONNECTION, SECRETS = "variables.sh", "engine.json", "controller.json"
@@ -154,7 +155,7 @@ def engines_manifest(
         # At its own limit, Kubernetes kills all processes of the pod.
         limit = int(to_size(options.memory) * MEMORY_LIMIT_SHARE)
         engine = msgspec.structs.replace(engine, memory_limit=limit)
-    command = [options.python, "-m", "parallelz.engine.process", "--pass-signals"]
+    command = [*module_command("parallelz.engine.process", options.python), "--pass-signals"]
     command += ["--controller-wait-s", str(options.controller_wait_s), *as_arguments(engine)]
     words = [shlex.join(command), "-n", engines_expression(counts), '--file="$file"']
     walltime_s = to_walltime_s(options.walltime)

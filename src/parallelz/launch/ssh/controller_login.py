@@ -42,6 +42,7 @@ from parallelz.launch.ssh.engines import (
 )
 from parallelz.system.backoff import Backoff
 from parallelz.system.calls import never_block, signal_pipe
+from parallelz.system.commands import module_arguments
 from parallelz.system.parenthood import is_orphan
 from parallelz.system.process_signals import SIGCHLD
 from parallelz.system.sockets import new_unix_socket
@@ -67,7 +68,7 @@ END_GRACE_S = 0.9 * settings.STOP_GRACE_S  # then the login itself is ended
 SSH_OPTIONS = (
     *("-o", "LogLevel=ERROR"),  # no message for each attempt to reach a restarting controller
 )
-GUARD = ("-P", "-m", "parallelz.controller.guard")
+GUARD = module_arguments("parallelz.controller.guard")
 
 
 def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import shlex
 import signal
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, NamedTuple, NoReturn
 
@@ -26,6 +25,7 @@ from parallelz.launch.launcher import describe_code, to_options
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
+from parallelz.system.commands import module_arguments, module_command
 from parallelz.system.process_signals import SIGKILL, SIGSTOP, SIGTSTP
 from parallelz.system.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, check_ssh, is_user
@@ -150,7 +150,7 @@ def remote_command(
         The other end of the tunnel. The command checks that sshd has created it, and removes
         it afterwards.
     """
-    arguments = ["-m", "parallelz.engine.process", "--orders", "-n", str(host.n)]
+    arguments = [*module_arguments("parallelz.engine.process"), "--orders", "-n", str(host.n)]
     engine = _options_there(engine, host)
     arguments += as_arguments(engine)
     script, first = python_script(options, arguments, as_variables(engine))
@@ -253,7 +253,7 @@ class SSHEngines(LocalEngines):
     def _command(self, log_dir: str) -> list[str]:
         check_ssh()
         file, parent_pid = self._place.connection_file("engine"), self._place.parent_pid
-        command = [sys.executable, "-m", "parallelz.launch.ssh.engines_login"]
+        command = module_command("parallelz.launch.ssh.engines_login")
         command += as_flags(file=file, n=self.n, log_dir=log_dir, parent_pid=parent_pid)
         return command + as_arguments(self.options)
 
