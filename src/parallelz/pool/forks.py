@@ -7,9 +7,10 @@ import logging
 import os
 import sys
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cache, partial
 from traceback import walk_stack
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -18,9 +19,13 @@ from parallelz.control.local import LocalControl
 from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
+from parallelz.serialize.by_value.captured import Survey, members_of
 from parallelz.serialize.by_value.inherited import Heritage
+from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
+from parallelz.serialize.payload import SIMPLE_TYPES
+from parallelz.serialize.reducers.arrays import array_type
 from parallelz.system import internals, streams
 from parallelz.system.forks import (
     FORKS_SAFELY,
@@ -117,14 +122,22 @@ class Forks:
     ----------
     roots
         Objects that workers need, besides those of the script.
+    is_for_one_call
+        Whether the workers only serve one map, which follows at once. Then `roots` are its
+        function and its sequences. Read iterators before, because they may change variables.
     """
 
-    def __init__(self, cluster: Cluster, roots: Iterable[object]) -> None:
+    def __init__(
+        self, cluster: Cluster, roots: Sequence[object], *, is_for_one_call: bool = False
+    ) -> None:
         assert isinstance(cluster._control, LocalControl)
         self._thread_count = cluster._control.config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
-        self.heritage = Heritage(roots)
+        may_overlap = not is_for_one_call or any(map(_brings_members, roots))
+        self.heritage = Heritage(
+            roots, is_for_one_call=is_for_one_call, may_overlap=may_overlap
+        )
         cluster._control.fork = self
 
     def __call__(
@@ -154,6 +167,27 @@ class Forks:
         inheriting.begin_supervisor(self.heritage, self._thread_count, engine_count)
         with open(log, "w", encoding="utf-8", closefd=False) as events:
             return process.main(argv, events)
+
+
+def _brings_members(root: object) -> bool:
+    """Return whether the function or a sequence of a map has mutable objects to be copied.
+
+    A task must find such an object in the globals as well, if they contain it.
+    """
+    if callable(root):
+        survey = Survey()
+        for _ in walk(root, survey.code_in, inside=lambda _: ()):  # closures are inherited
+            pass
+        return bool(survey.members())
+    if type(root) is array_type():  # its items are new objects
+        return bool(root.dtype.hasobject)  # type: ignore[attr-defined]
+    if type(root) not in (list, tuple):
+        return type(root) is not range
+    items = cast("Sequence[object]", root)
+    if SIMPLE_TYPES.issuperset(map(type, items)):
+        return False
+    # Mostly the first item decides.
+    return any(members_of(tuple(each), is_carried=True) for each in (items[:1], items))
 
 
 def _run_controller(argv: Sequence[str]) -> int:

@@ -9,6 +9,8 @@ the objects as they were. It computes the checksums of those that tasks turn out
 
 Reading an object changes its reference count, so the system copies its page of memory. The
 witness therefore reads in a short-lived fork of its own, and before the program does.
+
+Forks that serve a single call have no witness, because nothing changes before that call.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.by_value.checksums import checksum_of, read
+from parallelz.serialize.by_value.checksums import Reading, checksum_of, read
 from parallelz.serialize.by_value.contents import (
     CODE,
     Contents,
@@ -80,6 +82,11 @@ class Heritage:
     ----------
     roots
         Further objects, which forks use as they were.
+    is_for_one_call
+        Whether the forks only serve a call that follows at once, so that nothing is compared.
+    may_overlap
+        Whether what is pickled may contain members of the inherited values. If not, these
+        values are not even read. Only for one call can this be known.
 
     Attributes
     ----------
@@ -93,9 +100,14 @@ class Heritage:
         Whether this process is one of the forks.
     """
 
-    def __init__(self, roots: Iterable[object]) -> None:
-        from multiprocessing.connection import Pipe  # slow, and only pools need it
-
+    def __init__(
+        self,
+        roots: Iterable[object],
+        *,
+        is_for_one_call: bool = False,
+        may_overlap: bool = True,
+    ) -> None:
+        self.is_for_one_call, self.may_overlap = is_for_one_call, may_overlap
         self.token = secrets.token_hex(8)
         self.names = script_globals()
         self.modules = user_modules.current()
@@ -116,11 +128,17 @@ class Heritage:
         self._before: dict[int, Checksums | None] = {}
         self._lock = threading.Lock()
         self.is_fork = False
+        if not is_for_one_call:
+            self._start_witness()
+        _heritages[self.token] = self
+
+    def _start_witness(self) -> None:
+        from multiprocessing.connection import Pipe  # slow, and only pools need it
+
         self._line, theirs = Pipe()
         with theirs:
             self._witness = fork_program(partial(self._testify, theirs), [theirs.fileno()])
         closed_in_workers(self._line)
-        _heritages[self.token] = self
 
     def _code_and_handles(self) -> Iterator[object]:
         """Yield the user's functions and classes and all handles, wherever they are."""
@@ -136,8 +154,9 @@ class Heritage:
         module = str(getattr(code, "__module__", ""))
         return module in MAIN_MODULES or module in self.modules.sources
 
-    def _is_heritable(self, obj: object) -> bool:
-        if type(obj) is FunctionType and obj.__globals__ is not self.names:
+    def _is_heritable(self, obj: Any) -> bool:  # noqa: ANN401 - a function or class
+        is_of_module = type(obj) is FunctionType and obj.__globals__ is not self.names
+        if is_of_module and not self.is_for_one_call:
             # Those of the user's modules go by value, because their globals may have changed.
             home = obj.__globals__.get("__name__")
             if "__wrapped__" not in vars(obj) or home in (*MAIN_MODULES, *self.modules.sources):
@@ -146,11 +165,12 @@ class Heritage:
 
     def close(self) -> None:
         """End the witness. Results can still refer to code afterwards."""
-        with self._lock, contextlib.suppress(ProcessLookupError):
-            self._line.close()
-            send_signal(self._witness, SIGKILL)
-            signal_group(self._witness, SIGKILL)  # its fork may be reading
-        wait_for(self._witness)
+        if not self.is_for_one_call:
+            with self._lock, contextlib.suppress(ProcessLookupError):
+                self._line.close()
+                send_signal(self._witness, SIGKILL)
+                signal_group(self._witness, SIGKILL)  # its fork may be reading
+            wait_for(self._witness)
         self._objects = {k: v for k, v in self._objects.items() if type(v) is weakref.ref}
 
     def take_over(self) -> None:
@@ -176,6 +196,8 @@ class Heritage:
 
     def changes_of(self, obj: object, now: Checksums) -> set[str]:
         """Return the parts of an object whose checksums were different at the fork."""
+        if self.is_for_one_call:
+            return set()
         self.ask_witness([obj])
         before = self._before.get(id(obj)) or {}
         return {name for name in before.keys() | now if before.get(name) != now.get(name)}
@@ -290,10 +312,15 @@ class Comparison:
             return found if _name_of(obj) else None
         if is_handle(obj):
             return found
+        parts = _parts_of(obj)
+        if not heritage.may_overlap:  # the linter still checks the code that is easy to find
+            near = walk((obj, *parts.values()), lambda data: [type(data)], is_carried=True)
+            own = filter(heritage.is_own, filter(is_code_by_value, near))
+            found.code = [each for each in own if each is not obj]
+            return found
         if type(obj) is CACHED and self._reads_changes(obj):
             return None  # the results that forks have kept are stale
-        parts = _parts_of(obj)
-        readings = {name: read(part, self.contents.of) for name, part in parts.items()}
+        readings = {name: self._read(part) for name, part in parts.items()}
         changes = heritage.changes_of(obj, {k: each.checksum for k, each in readings.items()})
         if "" in changes:
             return None
@@ -308,6 +335,12 @@ class Comparison:
             found.members = readings[""].members
         found.code = list(filter(heritage.is_own, code))
         return found
+
+    def _read(self, value: object) -> Reading:
+        contents = self.contents.of(value)
+        if self.heritage.is_for_one_call and not contents.opaque:
+            return Reading(0, contents.members, contents.code)
+        return read(value, self.contents.of)
 
     def _reads_changes(self, code: object) -> bool:
         """Return whether the program has changed a global that code or its helpers read."""
@@ -353,7 +386,8 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
 
 def prepare_for(function: object) -> None:
     """Have the witness read a function's code and globals, before the program reads them."""
-    if (comparison := current.get()) is None or comparison.heritage.is_fork:
+    comparison = current.get()
+    if comparison is None or comparison.heritage.is_fork or comparison.heritage.is_for_one_call:
         return
     code = list(filter(is_code_by_value, walk(function)))
     named = (
@@ -364,6 +398,14 @@ def prepare_for(function: object) -> None:
     )
     data = (each for each in named if not issubclass(type(each), (*CODE, ModuleType)))
     comparison.heritage.ask_witness([*filter(comparison.heritage.has, [*code, *data])])
+
+
+def needs_no_reading(code: object) -> bool:
+    """Return whether code is inherited, and nothing that is pickled can overlap its data."""
+    comparison = current.get()
+    if comparison is None or comparison.heritage.may_overlap:
+        return False
+    return not comparison.heritage.is_fork and comparison.reference(code) is not None
 
 
 def has_variable(module: str, name: str, value: object) -> bool:

@@ -216,14 +216,17 @@ def _reduce_function(
         own = own_globals.setdefault(id(function.__globals__), {"__name__": home})
     cells = contents_of_cells(function)
     found = inherited.reference(function)
+    log = pickled_functions.get()
     if found and (found.heritage.is_fork or function.__globals__ is not found.heritage.names):
-        return found.reduced()  # in a result, or made by a library's decorator
+        if log is not None and found.heritage.is_for_one_call and is_own(home):
+            log.setdefault(function, PickledFunction(function, names, [*names]))
+        return found.reduced()  # in a result, or with the globals that the fork has
     for content in () if found else cells.values():
         _refuse(content)
     injected, withheld = _globals_to_send(function, names, home, share)
     if share is not None:
         share.note(function)
-    if (log := pickled_functions.get()) is not None:
+    if log is not None:
         copied = [name for name, sent in injected.items() if type(sent) is not StandIn]
         log.setdefault(function, PickledFunction(function, names, copied))
     if found:

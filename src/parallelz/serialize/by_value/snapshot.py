@@ -22,6 +22,7 @@ from itertools import compress, filterfalse, repeat
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.contents import (
     CODE,
@@ -246,6 +247,8 @@ class Snapshot:
 
 def _inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module
     """Return the objects that are shipped with code, and the code in its annotations."""
+    if inherited.needs_no_reading(code):
+        return []
     found = sent_with(code)
     if not issubclass(type(code), ModuleType) and is_sent_by_value(code):
         found += (value for *_, value in state_of_members(code))
