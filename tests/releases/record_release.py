@@ -64,7 +64,8 @@ def python(directory: Path, *arguments: str | Path) -> None:
     path = os.pathsep.join([str(WORK / "src"), str(WORK / "site")])
     environment = os.environ | {"PYTHONPATH": path, "IPYTHONDIR": str(WORK / "ipython")}
     environment["PYTHONHOME"] = str(WORK / "python")  # pickled code names its files
-    subprocess.run([sys.executable, *arguments], cwd=directory, env=environment, check=True)
+    program = WORK / "venv" / Path(sys.executable).relative_to(sys.prefix)  # in cluster.json
+    subprocess.run([program, *arguments], cwd=directory, env=environment, check=True)
 
 
 def ipclusterz(directory: Path, *arguments: str) -> None:
@@ -181,6 +182,7 @@ def main(commit: str) -> None:
         )
         subprocess.run(["tar", "x"], input=archive.stdout, cwd=WORK, check=True)
         (WORK / "python").symlink_to(sys.base_prefix)
+        (WORK / "venv").symlink_to(sys.prefix)
         (WORK / "site").mkdir()
         (WORK / "site/sitecustomize.py").write_text(SITE)
         shutil.rmtree(target, ignore_errors=True)
