@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import platform
 import subprocess
 import sys
+import weakref
 
 import pytest
 
@@ -105,5 +107,36 @@ def test_giving_back_waits_until_a_file_can_be_opened() -> None:
     assert ended.returncode == 0, ended.stderr
 
 
-def test_giving_back_works_on_this_system() -> None:
+GARBAGE_BELOW_A_LIVE_BLOCK = """
+import gc, psutil
+from parallelz.controller.memory import give_back_memory
+
+gc.disable()
+blocks = [b"x" * size for size in [64 * 1024] * 1024]
+live = blocks[::64] + blocks[-1:]  # so `free` cannot simply shorten the heap
+blocks.append(blocks)
+del blocks
+before = psutil.Process().memory_info().rss
+give_back_memory()
+print(before - psutil.Process().memory_info().rss)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="others have their own rules")
+@pytest.mark.linux(reason="it measures the allocator of glibc")
+def test_the_system_gets_back_what_garbage_has_held() -> None:
+    returned = int(subprocess.check_output([sys.executable, "-c", GARBAGE_BELOW_A_LIVE_BLOCK]))
+    assert returned > 48 * 2**20  # of 63 MiB
+
+
+def test_giving_back_frees_reference_cycles_on_every_system() -> None:
+    class Node:
+        pass
+
+    node = Node()
+    node.itself = node
+    reference = weakref.ref(node)
+    gc.collect()  # an old object, which a passing collection leaves alone
+    del node
     give_back_memory()
+    assert reference() is None
