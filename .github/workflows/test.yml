@@ -12,24 +12,27 @@ permissions:
 
 jobs:
   readme:
+    name: ${{ matrix.command }} (${{ matrix.system.os }}, ${{ matrix.system.python }})
     strategy:
       fail-fast: false
       matrix:
-        include:
+        # Each command has its own job, so a failing test does not hide whether the demo runs.
+        command:
+          - pip install ".[demo]" && ipclusterz demo
+          - pip install ".[test]" && pytest
+        system:
           - { os: ubuntu-latest, python: "3.11", shell: bash }
           - { os: macos-latest, python: "3.13", shell: "zsh -e {0}" }
           - { os: windows-latest, python: "3.11", shell: cmd }
           - { os: windows-latest, python: "3.13", shell: pwsh }
-    runs-on: ${{ matrix.os }}
-    timeout-minutes: 90
+    runs-on: ${{ matrix.system.os }}
+    timeout-minutes: 45
     defaults:
       run:
-        shell: ${{ matrix.shell }}
+        shell: ${{ matrix.system.shell }}
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
-      - run: pip install ".[demo]" && ipclusterz demo
-      - run: pip install ".[test]" && pytest
-        if: ${{ !cancelled() }}
+          python-version: ${{ matrix.system.python }}
+      - run: ${{ matrix.command }}

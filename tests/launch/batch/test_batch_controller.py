@@ -123,6 +123,7 @@ def elsewhere(tmp_path: Path, *urls: str) -> ConnectionInfo:
     return msgspec.structs.replace(info, host_id="elsewhere", tcp_urls=list(urls))
 
 
+@pytest.mark.linux(reason="it binds 127.0.0.2, which macOS lacks")
 def test_a_controller_is_reached_at_any_address_that_is_not_ours(tmp_path: Path) -> None:
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
         port = router.bind_to_random_port("tcp://127.0.0.2")
