@@ -290,7 +290,7 @@ def _stack_of_task(frame: FrameType | None, event: str) -> list[FrameType] | Non
         file, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
         package = module.partition(".")[0]
         if file.startswith(PACKAGE_DIR):
-            if frame.f_code.co_name == "observe":
+            if frame.f_code.co_name in ("observe", "_run_until_done"):  # the task starts here
                 break
             if not (stack or file.startswith(_OWN_FOLDER) or event in _STARTS):
                 return None

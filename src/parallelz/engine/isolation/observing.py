@@ -43,6 +43,7 @@ from parallelz.serialize.fingerprints.uses import (
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.system.event_loop import awaited
 from parallelz.system.packages import first_package_listing, package_listing, versions_in
 
 REMEMBERED_MAX = 100  # files of one memory, each of which every later task reports
@@ -90,7 +91,7 @@ class Observer:
             hits = {k: m.cache_info().hits for k, m in self._memos.items() if type(m) is CACHED}
             try:
                 with noted_in(files):
-                    value = function(*args, **kwargs)
+                    value = awaited(function(*args, **kwargs))
             finally:
                 inherited = self._remember(files, hits)
             report = self._report(files, texts, inherited)

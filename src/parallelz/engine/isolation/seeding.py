@@ -18,6 +18,7 @@ from typing import Any
 
 from parallelz.engine.isolation import seeded_data
 from parallelz.serialize.payload import SIMPLE_TYPES
+from parallelz.system.event_loop import awaited
 
 Library = Any  # a module or an object of numpy or torch, which parallelz does not require
 Generator = Any
@@ -54,6 +55,7 @@ def seeded(
     """Return a function that takes the index of its stream as a further, last argument.
 
     It calls `end_turn` if `start_stream` alone would not suffice for the next item of a batch.
+    A coroutine runs to its end in the call, because all calls share the global generators.
     """
     shuffled = seeded_data.prepare(function)
 
@@ -63,10 +65,10 @@ def seeded(
         if kwargs or not SIMPLE_TYPES.issuperset(map(type, args)):
             ordered = seeded_data.order_sets((*args, *kwargs.values()))
         if ordered is None and not shuffled:
-            return function(*args, **kwargs)
+            return awaited(function(*args, **kwargs))
         end_turn()
         with seeded_data.restored(shuffled):
-            value = function(*(ordered or args)[: len(args)], **kwargs)
+            value = awaited(function(*(ordered or args)[: len(args)], **kwargs))
             return seeded_data.detached(value, shuffled)
 
     return call

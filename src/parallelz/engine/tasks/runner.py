@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cache, partial
+from types import CoroutineType
 from typing import Any, Generic, TypeVar, cast
 
 from parallelz.engine.debugger.breakpoints import debugging
@@ -46,6 +47,7 @@ from parallelz.serialize.references import (
 )
 from parallelz.serialize.setups.stack import setups
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
+from parallelz.system import event_loop
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000  # some orders are for tasks that have already ended
@@ -93,7 +95,7 @@ class Runner:
     is_forked
         Whether this process is one that a task has forked.
     is_disturbed
-        Set when the running task forks, is joint, or other tasks run inside it.
+        Set when the running task forks, is joint, is a coroutine, or other tasks run inside it.
     """
 
     def __init__(self, main: Main) -> None:
@@ -144,6 +146,8 @@ class Runner:
             data = payload.dump_small(value)
             buffers: Sequence[Buffer] = ()
             if data is None:
+                if type(value) is CoroutineType:  # `BatchRunner` has called the function itself
+                    return self.succeed(task, event_loop.awaited(value), started_s)
                 with files.copied():
                     data, buffers = payload.dump(value)  # may run the user's code
             for call in self.after_task:
@@ -295,7 +299,8 @@ class Runner:
             or may_mention_reference(task.data)
         )
         if kind == PLAIN and not may_refer:
-            return function(*args, **kwargs)
+            value = function(*args, **kwargs)
+            return self._awaited(value) if type(value) is CoroutineType else value
         if kind in (CHUNK, BOUND_CHUNK):
             return self._call_chunk(
                 function, kind, args, kwargs, may_refer=may_refer, is_seeded=is_seeded
@@ -303,11 +308,16 @@ class Runner:
         if may_refer:
             args, kwargs = resolve_references(args, kwargs, self._main.names)
         if kind == PLAIN:
-            return function(*args, **kwargs)
+            return self._awaited(function(*args, **kwargs))
         try:
-            return function(self._main.namespace, *args, **kwargs)
+            return self._awaited(function(self._main.namespace, *args, **kwargs))
         finally:
             self._main.settle()
+
+    def _awaited(self, value: object) -> object:
+        """Return the result of a coroutine, and any other value as it is."""
+        self.is_disturbed |= type(value) is CoroutineType  # so the next task comes here, too
+        return event_loop.awaited(value)
 
     def _observed(
         self, defined: DefinedFunction, function: Callable[..., object]
@@ -350,9 +360,15 @@ class Runner:
         self._items = iter(sequences[0])
         try:
             columns = (self._items, *sequences[1:])
-            if kwargs.get("return_exceptions"):
-                return self._outcomes(call, columns)
-            return self._values(call, columns, len(sequences[0]))
+            count = len(sequences[0])
+            collect = self._outcomes if kwargs.get("return_exceptions") else self._values
+            values = collect(call, columns, count)
+            # Checking each value would slow down the chunks of very short calls.
+            first = next((each for each in values if type(each) is not FailedItem), None)
+            if type(first) is not CoroutineType:
+                return values
+            with event_loop.running_together(values) as result_of:
+                return collect(result_of, [range(len(values))], count)
         finally:
             self._items = iter(())
             self._main.settle()
@@ -368,11 +384,12 @@ class Runner:
                 raise RuntimeError("the function raised StopIteration")  # `map` swallowed it
         except BaseException:
             self._failed_item = len(values)  # the values before the error
+            event_loop.discard(values)
             raise
         return values
 
     def _outcomes(
-        self, function: Callable[..., object], columns: Sequence[Iterable[object]]
+        self, function: Callable[..., object], columns: Sequence[Iterable[object]], _count: int
     ) -> list[object]:
         """Call the function for each item; return its values, with a `FailedItem` per error."""
         results: list[object] = []

@@ -1,0 +1,115 @@
+"""Runs the coroutines that tasks return, in one event loop that lasts as long as the engine.
+
+So objects that belong to a loop, such as the session of an HTTP client, serve many tasks. The
+loop runs in the main thread, and only while a task waits for it. Other tasks are therefore free
+to call `asyncio.run`, and interrupts reach coroutines as they reach any other code.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop, Task
+
+Run = Callable[[], object]
+"""Runs a loop until it is stopped."""
+
+
+def awaited(value: object) -> object:
+    """Return the result of a coroutine, and any other value as it is."""
+    if type(value) is not CoroutineType:
+        return value
+    with running_together([value]) as result_of:
+        return result_of(0)
+
+
+@contextlib.contextmanager
+def running_together(values: Sequence[object]) -> Iterator[Callable[[int], object]]:
+    """Start the coroutines among some values; yield a function that waits for one, by index.
+
+    If the block raises an error, the unfinished ones are cancelled, and may clean up.
+    """
+    with _free_loop() as (loop, run):
+        tasks: dict[int, Task[object]] = {}
+
+        def result_of(index: int) -> object:
+            if index not in tasks:
+                return values[index]
+            _run_until_done(tasks[index], run)
+            return tasks[index].result()
+
+        try:
+            for index, value in enumerate(values):
+                if type(value) is CoroutineType:
+                    tasks[index] = loop.create_task(value)
+            yield result_of
+        except BaseException as error:
+            _cancel([*tasks.values()], run, error)
+            raise
+
+
+def discard(values: Iterable[Any]) -> None:
+    """Close the coroutines among some values, so that Python does not warn that none ran."""
+    for value in values:
+        if type(value) is CoroutineType:
+            value.close()
+
+
+def _run_until_done(task: Task[object], run: Run) -> None:
+    # After an interrupt, `run_until_complete` may leave a callback that fails its next call.
+    if not task.done():
+        task.add_done_callback(lambda _: task.get_loop().stop())
+    while not task.done():
+        run()
+
+
+def _cancel(tasks: Sequence[Task[object]], run: Run, cause: BaseException) -> None:
+    """Cancel tasks, and wait until they have ended or another interrupt arrives."""
+    for task in tasks:
+        task.cancel()
+    for task in tasks:
+        while not task.done():
+            try:
+                _run_until_done(task, run)
+            except BaseException as error:
+                if error is not cause:  # which passes from a task to those that await it
+                    raise
+        if not task.cancelled():
+            task.exception()  # otherwise asyncio logs it
+
+
+@contextlib.contextmanager
+def _free_loop() -> Iterator[tuple[AbstractEventLoop, Run]]:
+    """Yield a loop that this thread can wait for, and the function that runs it."""
+    import asyncio  # slow, and most engines never need it
+
+    if asyncio._get_running_loop() is None:
+        loop = _lasting_loop(os.getpid())
+        yield loop, loop.run_forever
+    else:  # a coroutine blocks in `get()`, and has lent its engine to this task
+        with contextlib.closing(asyncio.new_event_loop()) as loop:
+            yield loop, functools.partial(_run_in_thread, loop)
+
+
+@functools.cache
+def _lasting_loop(_pid: int) -> AbstractEventLoop:
+    import asyncio
+
+    return asyncio.new_event_loop()
+
+
+def _run_in_thread(loop: AbstractEventLoop) -> None:
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            thread.submit(loop.run_forever).result()
+        except BaseException:
+            loop.call_soon_threadsafe(loop.stop)
+            raise
