@@ -63,3 +63,17 @@ def test_an_error_in_a_filter_is_only_printed(relayed, monkeypatch, capsys):
     monkeypatch.setattr(logging.getLogger("fit"), "filters", [lambda _: 1 / 0])
     log_relay.handle(records)
     assert "ZeroDivisionError" in capsys.readouterr().err
+
+
+def test_a_record_that_the_task_has_printed_is_not_printed_again(relayed, capsys, caplog):
+    def task():
+        logging.root.addHandler(logging.StreamHandler())
+        logging.getLogger("fit").warning("step")
+
+    records = relayed(task)
+    logging.root.addHandler(console := logging.StreamHandler())
+    try:
+        log_relay.handle(records)
+    finally:
+        logging.root.removeHandler(console)
+    assert (capsys.readouterr().err, caplog.messages) == ("step\n", ["step"])

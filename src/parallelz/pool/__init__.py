@@ -1,6 +1,7 @@
 """`Pool`: the pool of `parallelz.client.pool`, on a cluster of its own.
 
 `cluster_pool` starts and stops that cluster. `forks` makes local workers forks of the program.
+`executor` offers such a pool as a `ProcessPoolExecutor`.
 """
 
 from parallelz.pool.cluster_pool import Pool

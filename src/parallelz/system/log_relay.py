@@ -1,26 +1,28 @@
 """Carries the log records of tasks to the handlers of their program.
 
-While a program has a pool or an executor, the levels of its loggers are one of the settings
-that its functions bring to engines. Engines then return records with the output of each task.
+Which loggers have handlers, and their levels, is one of the settings that a program's functions
+bring to engines. Engines then return the records of those loggers with the output of each task.
 """
 
 from __future__ import annotations
 
 import functools
 import logging
-import weakref
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 Record = dict[str, Any]
 """The attributes of a `logging.LogRecord`, as text and numbers."""
 
-users: weakref.WeakSet[object] = weakref.WeakSet()
-"""The pools and executors of this program, unless their workers have its handlers."""
+Wanted = tuple[dict[str, int], list[str]]
+"""The levels of loggers, and the names of those that have handlers."""
 
 sinks: list[Callable[[Record], object]] = []
 """On an engine: the function that adds a record to the output of the running task."""
 
+_CONSOLE = "<console>"
+_RELAYED = "_parallelz_relayed"
 _PLAIN = (str, float, bool, type(None))
 _FORWARDERS = {"QueueHandler", "SocketHandler"}  # with these, tasks relay their own records
 
@@ -34,21 +36,31 @@ def _loggers() -> dict[str, logging.Logger]:
     }
 
 
-def wanted_levels() -> dict[str, int] | None:
-    """Return the levels of the loggers that have one; None if no handler wants records."""
-    loggers = _loggers() if users else {}
-    kinds = {type(handler) for each in loggers.values() for handler in each.handlers}
-    if kinds <= {logging.NullHandler}:
-        return None
-    return {name: each.level for name, each in loggers.items() if each.level or not name}
+def _has_handler(logger: logging.Logger) -> bool:
+    return any(type(each) is not logging.NullHandler for each in logger.handlers)
+
+
+def wanted_levels() -> Wanted | None:
+    """Return which records the handlers of this program want; None if there is no handler."""
+    loggers = _loggers()
+    handled = [name for name, each in loggers.items() if _has_handler(each)]
+    prefixes = tuple(name and f"{name}." for name in handled)
+    levels = {
+        name: each.getEffectiveLevel()
+        for name, each in loggers.items()
+        if name in handled or (each.level and name.startswith(prefixes))
+    }
+    return (levels, handled) if handled else None
 
 
 def watch() -> Sequence[Callable[[], object]]:
     """Return functions whose values differ if `wanted_levels` may have changed."""
     root: Any = logging.root
+    all_handlers = getattr(logging, "_handlerList", root.handlers)
     # Each `setLevel` empties the cache of all loggers.
-    changes = [root.handlers.__len__, lambda: root._cache.setdefault(None, object())]
-    return [users.__len__, *(changes if users else ())]
+    levels = functools.partial(root._cache.get, None)
+    root._cache.setdefault(None, object())
+    return [root.handlers.__len__, all_handlers.__len__, levels]
 
 
 def _handlers_for(record: logging.LogRecord) -> Iterator[logging.Handler]:
@@ -56,6 +68,14 @@ def _handlers_for(record: logging.LogRecord) -> Iterator[logging.Handler]:
     while logger is not None:
         yield from (each for each in logger.handlers if record.levelno >= each.level)
         logger = logger.parent if logger.propagate else None
+
+
+def _destination_of(handler: logging.Handler) -> object:
+    """Return where a handler writes, if an engine and its program can both write there."""
+    streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+    if isinstance(handler, logging.StreamHandler) and handler.stream in filter(None, streams):
+        return _CONSOLE
+    return getattr(handler, "baseFilename", None)
 
 
 def handle(records: Iterable[Record]) -> None:
@@ -69,24 +89,27 @@ def handle(records: Iterable[Record]) -> None:
                 logger.handle(record)
             elif logger.filter(record):
                 for handler in _handlers_for(record):
-                    if getattr(handler, "baseFilename", None) not in written:
+                    if _destination_of(handler) not in written:
                         handler.handle(record)
         except Exception:  # noqa: BLE001 - the user's filter must not cost the task's result
             _relay.handleError(record)
 
 
 class _Relay(logging.Handler):
-    """The handler of an engine's root logger."""
+    """On an engine, the handler of each logger that has one in the program."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        if vars(record).get(_RELAYED):  # by a logger further down
+            return
         handlers = list(_handlers_for(record))
         if any(kind.__name__ in _FORWARDERS for k in handlers for kind in type(k).__mro__):
             return
-        files = [each.baseFilename for each in handlers if hasattr(each, "baseFilename")]
+        files = [*filter(None, map(_destination_of, handlers))]
         try:
             self.format(record)  # which sets `message` and `exc_text`
             fields = {name: _plain(value) for name, value in vars(record).items()}
             fields |= {"msg": fields["message"], "args": None, "exc_info": None}
+            vars(record)[_RELAYED] = True
             sinks[0](fields | {"<files>": [*map(_plain, files)]})
         except Exception:  # noqa: BLE001 - as in all handlers
             self.handleError(record)
@@ -114,15 +137,22 @@ def _configure(**options: Any) -> None:  # noqa: ANN401 - those of `basicConfig`
     return logging.root.addHandler(_relay)
 
 
-def relay(levels: dict[str, int] | None) -> None:
-    """Make this engine return the records of these levels; None: no more."""
-    logging.root.removeHandler(_relay)
+def relay(wanted: Wanted | dict[str, int] | None) -> None:
+    """Make this engine return these records; None: no more. Earlier releases stored a dict."""
+    for logger in _loggers().values():
+        logger.removeHandler(_relay)
     while _levels_before:
         name, level = _levels_before.popitem()
         logging.getLogger(name).setLevel(level)
-    if levels is not None and sinks:
-        logging.root.addHandler(_relay)
-        logging.basicConfig = _configure
-        for name, level in levels.items():
-            _levels_before[name] = logging.getLogger(name).level
-            logging.getLogger(name).setLevel(level)
+    if wanted is None or not sinks:
+        return
+    levels, handled = (wanted, [""]) if isinstance(wanted, dict) else wanted
+    for name, level in levels.items():
+        logger = logging.getLogger(name)
+        # The engine's own handlers keep the records that they have asked for.
+        if level < logger.getEffectiveLevel() or not _has_handler(logger):
+            _levels_before[name] = logger.level
+            logger.setLevel(level)
+    for name in handled:
+        logging.getLogger(name).addHandler(_relay)
+    logging.basicConfig = _configure

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import BrokenExecutor, CancelledError, Executor, Future
@@ -41,7 +42,6 @@ from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable, with_writable_arrays
-from parallelz.system import log_relay
 from parallelz.system.signal_delay import signal_delay
 
 T = TypeVar("T")
@@ -243,6 +243,8 @@ class ViewExecutor(Executor, Generic[V]):
         The random streams of the view, if it has a seed.
     may_group
         Whether `submit` accepts more than one call.
+    release
+        Called once, when the executor is shut down or dropped. Its tasks may still run then.
 
     Attributes
     ----------
@@ -264,6 +266,7 @@ class ViewExecutor(Executor, Generic[V]):
         streams: Streams | None = None,
         *,
         may_group: bool = False,
+        release: Callable[[], object] | None = None,
     ) -> None:
         self.connection = connection
         self.view = view
@@ -278,7 +281,8 @@ class ViewExecutor(Executor, Generic[V]):
         # result can be freed as soon as the user drops the future.
         self._pending: dict[TaskId, TaskFuture[Any]] = {}
         connection.pump.end_watchers.add(self)
-        log_relay.users.add(self)
+        self._release = weakref.finalize(self, release or bool)
+        self._release.atexit = False
 
     @property
     def size(self) -> int:
@@ -410,7 +414,6 @@ class ViewExecutor(Executor, Generic[V]):
             Whether to abort the tasks that have not started.
         """
         self.is_shut_down = True
-        log_relay.users.discard(self)
         if cancel_futures:
             self._maps.abort()
             self.give_up(list(self._pending.values()))
@@ -418,6 +421,7 @@ class ViewExecutor(Executor, Generic[V]):
             self.wait_for(list(self._pending.values()), None)
             self._maps.wait()
             self.unread.show()
+        self._release()
 
     def terminate_workers(self) -> None:
         """Shut down without waiting, and cancel all tasks, including those that are running.
@@ -427,6 +431,7 @@ class ViewExecutor(Executor, Generic[V]):
         """
         self.is_shut_down = True
         self._cancel_all()
+        self._release()
 
     kill_workers = terminate_workers
 

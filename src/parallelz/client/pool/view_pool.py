@@ -37,7 +37,6 @@ from parallelz.serialize.lazy_input.undo_log import list_as_read
 from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable
-from parallelz.system import log_relay
 from parallelz.warning_categories import UnclosedPoolWarning
 
 __tracebackhide__ = is_parallelz_error
@@ -81,8 +80,6 @@ class ViewPool:
         check_initializer(initializer)
         self.view = view
         self._connection = connection = view._connection
-        if connection.definitions.heritage is None:
-            log_relay.users.add(self)
         if release is None:
             self.view, release = with_initializer(view, initializer, initargs)
         elif initializer is not None:  # the pool has the client to itself
@@ -296,12 +293,10 @@ class ViewPool:
 
     def close(self) -> None:
         """Refuse new calls. Those that were made go on, and then the pool ends."""
-        log_relay.users.discard(self)
         self._jobs.close()
 
     def terminate(self) -> None:
         """End the pool now. Results that are not ready raise `ClusterError`."""
-        log_relay.users.discard(self)
         self._jobs.terminate()
         self._join()
 

@@ -1,0 +1,121 @@
+"""`ProcessPoolExecutor`: the executor of `concurrent.futures`, on the workers of a `Pool`."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any, SupportsIndex
+
+from parallelz.client.executors.executor import ViewExecutor
+from parallelz.client.pool.jobs import Jobs
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.client.wire.outgoing.definitions import Function
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.options.values import integer_of
+from parallelz.pool.cluster_pool import Pool
+from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.payload import Call
+from parallelz.serialize.reducers.unsendable import never_sent
+
+
+@never_sent
+class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
+    """A replacement for `concurrent.futures.ProcessPoolExecutor`, with the workers of a `Pool`.
+
+    If a worker dies, only its call fails, with `EngineError`, and the executor keeps working.
+
+    Parameters
+    ----------
+    max_workers
+        How many workers to start. None: one per core, or what the launcher suggests.
+    mp_context
+        With that of ``spawn`` or ``forkserver``, workers are no forks of the program.
+    initializer, initargs
+        Each worker calls ``initializer(*initargs)`` first. An error there is raised here.
+    max_tasks_per_child
+        Replace a worker after this many tasks, where a chunk is one task. None: never.
+    cluster_options
+        Arguments for `Cluster`, such as ``{"engines": "slurm"}``; see `Pool`.
+    """
+
+    def __init__(
+        self,
+        max_workers: SupportsIndex | None = None,
+        mp_context: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        *,
+        max_tasks_per_child: int | None = None,
+        cluster_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        _check_count("max_workers", max_workers)
+        _check_count("max_tasks_per_child", max_tasks_per_child)
+        self._pool = pool = Pool(
+            max_workers,
+            initializer,
+            initargs,
+            max_tasks_per_child,
+            mp_context,
+            cluster_options=cluster_options,
+        )
+        connection, submit_as_is = pool.view._connection, pool.view._submitter()
+
+        def submit(function: Function, *calls: Call) -> Submission:
+            return submit_as_is(with_script(function, connection.definitions.heritage), *calls)
+
+        super().__init__(connection, submit, pool.view, may_group=True, release=pool.close)
+        # It runs before the hook of the pool, which would cancel all tasks.
+        self._at_exit = partial(_finish_at_exit, pool._jobs, os.getpid())
+        atexit.register(self._at_exit)
+
+    @property
+    def size(self) -> int:
+        """The number of workers, including those that are starting."""
+        return self._pool.size
+
+    _max_workers = size
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
+        """Refuse new calls, and stop the workers after the last task.
+
+        Parameters
+        ----------
+        wait
+            Whether to wait until the workers have stopped.
+        cancel_futures
+            Whether to abort the tasks that have not started.
+        """
+        super().shutdown(wait, cancel_futures=cancel_futures)
+        if wait:
+            self._pool.join()
+            atexit.unregister(self._at_exit)
+
+    def terminate_workers(self) -> None:
+        """Stop the workers now; unfinished futures fail. `kill_workers` does the same."""
+        self.is_shut_down = True
+        self._pool.terminate()
+        atexit.unregister(self._at_exit)
+
+    kill_workers = terminate_workers
+
+
+def _check_count(name: str, value: object) -> None:
+    if value is None:
+        return
+    if (count := integer_of(value)) is None:
+        raise TypeError(f"{name} must be an int or None, not {value!r}")
+    if count < 1:
+        raise ValueError(f"{name} must be greater than 0")
+
+
+def _finish_at_exit(jobs: Jobs, pid: int) -> None:
+    """Wait for all tasks as the standard library does, unless Ctrl-C has ended the program."""
+    is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+    if os.getpid() == pid and not is_interrupted:
+        with contextlib.suppress(KeyboardInterrupt):  # it only ends the wait
+            jobs.close()
+            jobs.join()
