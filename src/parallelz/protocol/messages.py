@@ -31,7 +31,7 @@ from parallelz.protocol.slices import (
     with_frames,
 )
 
-PROTOCOL_VERSION = 19
+PROTOCOL_VERSION = 20
 
 Role = Literal["client", "engine", "supervisor", "depot", "recorder"]
 LinkName = Literal["bulk", "control"]
@@ -150,6 +150,7 @@ class EngineReturned(Message, frozen=True):
     started: list[TaskId]  # without an acknowledged result; the last one may still be running
     runs: list[int]  # `RunTask.run` of each
     started_count: int = -1  # how many tasks it has ever started; -1: unknown
+    actors: list[TaskId] = []  # see `ActorChanged`
 
 
 class ResumeTasks(Message, frozen=True):
@@ -224,6 +225,7 @@ class TaskOptions(MessagePart, frozen=True):
     saved: tuple[str, int] | None = None  # the folder of a saved map, and the task's item in it
     function: str = ""  # as `running_count_max` counts it; "": by the name of its definition
     is_read_in_order: bool = False  # a kept map whose consumers are submitted as its tasks end
+    creates_actor: bool = False  # a direct task that reserves its engine; see `ActorChanged`
 
 
 class SubmitTask(Message, frozen=True):
@@ -831,6 +833,19 @@ class NamespaceCleared(Message, frozen=True):
     """Engine to controller: the names of users are deleted."""
 
     request_key: str
+
+
+class ActorChanged(Message, frozen=True):
+    """Engine to controller: I have a new actor, or I no longer have this one."""
+
+    actor_id: TaskId  # of the task that has created it
+    is_open: bool
+
+
+class CloseActor(Message, frozen=True):
+    """Controller to engine: close this actor, whose client is gone; see `ActorChanged`."""
+
+    actor_id: TaskId
 
 
 class SendSignal(Message, frozen=True):

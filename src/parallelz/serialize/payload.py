@@ -111,6 +111,9 @@ SEEDED = 8
 A chunk has a sequence of indices.
 """
 
+ACTOR = 16
+"""The kind of a call to an actor, whose factory is the function; see `engine.tasks.actors`."""
+
 unpickle: ContextVar[Callable[..., object]] = ContextVar("unpickle", default=pickle.loads)
 """The function that unpickles payloads; see `stored.reading`."""
 
@@ -648,7 +651,8 @@ def _reason(error: Exception) -> str:
         return "it is nested too deeply to be pickled"
     text = text_of(error)
     if "'generator'" in text:
-        text += "; make a list of it first: list(...)"
+        text += "; make a list of it first: list(...). To read its values as they come, use"
+        text += " view.stream(generator_function, *args)"
     if "'coroutine'" in text:
         text += "; run it first, in the function that makes it: asyncio.run(...)"
     # These errors of pickle are complete sentences.

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from parallelz.serialize.payload import CHUNK, JOINT, SEEDED, pickle_in
+from parallelz.serialize.payload import ACTOR, CHUNK, JOINT, PLAIN, SEEDED, pickle_in
 from parallelz.serialize.writable_arrays import WRITABLE
 
 ITEMS_COUNT_MAX = 20  # of each container
@@ -104,6 +104,8 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
     match value:
         case (int(kind), tuple(args), dict(kwargs)) if not trouble:
             kwargs.pop(WRITABLE, None)
+            if kind == ACTOR:  # without the actor and its method
+                kind, args = PLAIN, args[2:]
             if kind & SEEDED and len(args) > 1:
                 kind, args, kwargs["<stream>"] = kind ^ SEEDED, args[:-2], args[-2]
             names = [*("" for _ in args), *map(str, kwargs)]
@@ -119,7 +121,7 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
 def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
     """Return how many items of a map a task has; None if its arguments do not show that."""
     match _read(data, frames)[0]:
-        case (int(kind), tuple(), dict()) if kind & ~SEEDED < CHUNK:
+        case (int(kind), tuple(), dict()) if kind & ~(SEEDED | ACTOR) < CHUNK:
             return 1
         case (int(), (list() | tuple() | range() as items, *_), dict()):
             return len(items)
