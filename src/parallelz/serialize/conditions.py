@@ -27,6 +27,7 @@ from parallelz.serialize.functions.definitions import DefinedFunction, Definitio
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import Payload
+from parallelz.system.event_loop import awaited
 
 Task = Callable[..., object]
 P = ParamSpec("P")
@@ -232,7 +233,7 @@ class GuardedFunction:
 
 
 def _check(condition: Task, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
-    if condition(*args, **kwargs) is False:
+    if awaited(condition(*args, **kwargs)) is False:
         raise UnmetDependency(f"{_name_of(condition)} returned False")
 
 

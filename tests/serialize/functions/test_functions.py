@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import asyncio
 import ctypes
 import functools
 import importlib
@@ -797,18 +796,6 @@ class Adder:
 )
 def test_any_callable_can_be_sent(function: Any, result: float, engine: Engine) -> None:
     assert engine.take(Client(), function)(5) == result
-
-
-def test_a_coroutine_function_is_refused_with_what_to_do() -> None:
-    async def fetch(url: str) -> str:
-        return url
-
-    for function in (fetch, asyncio.sleep):  # by value and by name
-        name = function.__name__
-        with pytest.raises(
-            TypeError, match=rf"^{name} is a coroutine .*asyncio\.run\({name}\("
-        ):
-            DefinitionCache().definition_of(function)
 
 
 def test_a_function_that_cannot_be_sent_says_which_part_of_it() -> None:

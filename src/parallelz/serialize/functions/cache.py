@@ -13,7 +13,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from functools import partial
-from inspect import CO_COROUTINE
 from operator import is_
 from types import FunctionType, MethodType, ModuleType
 
@@ -124,8 +123,6 @@ class DefinitionCache:
         SerializationError
             If it refers to something that cannot be pickled. The message names it. Global
             values that cannot be pickled are not an error; they are not sent.
-        TypeError
-            If it is a coroutine function.
         """
         self._follow_modules()
         if (known := self.known(function)) is not None:
@@ -134,13 +131,6 @@ class DefinitionCache:
             return self._pickled(function, Splitter(self.variables))[0]
         if not isinstance(function, FunctionType):
             return self._of_object(function)
-        if function.__code__.co_flags & CO_COROUTINE:
-            name = name_of(function)
-            raise TypeError(
-                f"{name} is a coroutine function (async def), and engines only call ordinary"
-                " functions. Write one that runs it, such as:"
-                f" lambda *args: asyncio.run({name}(*args))"
-            )
         if is_importable(function):
             name_there = portable_name(function) or (function.__module__, function.__qualname__)
             definition = self.with_modules(named_definition(*name_there))

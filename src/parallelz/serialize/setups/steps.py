@@ -33,6 +33,7 @@ from parallelz.serialize.setups.imports import around_imports
 from parallelz.serialize.setups.setup import Setup
 from parallelz.serialize.setups.slots import Reach
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
+from parallelz.system.event_loop import awaited
 
 Links = Sequence[tuple[str, str, int]]
 """See `LINKS`: the module and the name of a variable, and the index of its object."""
@@ -92,7 +93,7 @@ def _initialize(
     ]
     homes = [sys.modules.get(module) for module, _, _ in links]
     with _watched(setup, partial(Reach, function, [*code, *homes])), _linked(links, given):
-        function(*args, **kwargs)
+        awaited(function(*args, **kwargs))
     injected_globals = current_injected_globals()
     function = function.func if type(function) is partial else function
     if type(function) is FunctionType and function.__globals__ is injected_globals.namespace:
