@@ -60,6 +60,7 @@ _HOMES = {
     "ParallelzWarning": "parallelz.warning_categories",
     "PerformanceWarning": "parallelz.warning_categories",
     "Pool": "parallelz.pool",
+    "ProcessPoolExecutor": "parallelz.pool.executor",
     "QueueFull": "parallelz.errors",
     "Reference": "parallelz.serialize.references",
     "RemoteError": "parallelz.errors",

@@ -44,6 +44,7 @@ from parallelz.errors import (
     UnmetDependency,
 )
 from parallelz.pool import Pool
+from parallelz.pool.executor import ProcessPoolExecutor
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
@@ -101,6 +102,7 @@ __all__ = [
     "ParallelzWarning",
     "PerformanceWarning",
     "Pool",
+    "ProcessPoolExecutor",
     "QueueFull",
     "Reference",
     "RemoteError",

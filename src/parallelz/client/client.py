@@ -21,7 +21,7 @@ from parallelz.client.dashboard import ClientDashboard, Dashboard
 from parallelz.client.engines import SomeTargets, Targets
 from parallelz.client.error_hooks import give_hints
 from parallelz.client.executors.executor import ViewExecutor
-from parallelz.client.initializers import add_initializer
+from parallelz.client.initializers import add_initializer, check_initializer, with_initializer
 from parallelz.client.magics import activation
 from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.performance.past_run import Chosen, read_run
@@ -279,9 +279,23 @@ class Client:
         chosen = engines.resolve_to_list(self.connection, targets)
         return BroadcastView(self, chosen).set_flags(**flags)
 
-    def executor(self, targets: Targets = None) -> ViewExecutor[LoadBalancedView]:
-        """Return a new `concurrent.futures.Executor` for some engines; None: for all."""
-        return self.load_balanced_view(targets).executor
+    def executor(
+        self,
+        targets: Targets = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+    ) -> ViewExecutor[LoadBalancedView]:
+        """Return a new `concurrent.futures.Executor` for some engines; None: for all.
+
+        Each engine first calls ``initializer(*initargs)``. Only the tasks of this executor see
+        what that sets.
+        """
+        check_initializer(initializer)
+        view = self.load_balanced_view(targets)
+        view, release = with_initializer(view, initializer, initargs)
+        submit = view._submitter()
+        return ViewExecutor(self.connection, submit, view, may_group=True, release=release)
 
     def pool(
         self,
