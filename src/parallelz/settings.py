@@ -20,6 +20,7 @@ there, and clients, engines and commands look there, too.
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 import re
@@ -146,7 +147,8 @@ def profile_dir(
         return usual
     spare = _spare_ipython_dir() / usual.name
     is_usable = not spare.parent.exists() or privacy.is_private(spare.parent)
-    is_used = is_usable and (_has_cluster(spare) or not _may_write(usual))
+    has_moved = _has_cluster(spare) or (spare.exists() and _is_open(usual / "security"))
+    is_used = is_usable and (has_moved or not _may_write(usual))
     return spare if is_used else usual
 
 
@@ -225,6 +227,8 @@ def make_profile_dir(profile_dir: Path) -> None:
             privacy.make_private_dir(private, exist_ok=True)
             if privacy.access_of(private).is_open:
                 privacy.close_to_others(private)
+        if privacy.access_of(security).is_open:
+            raise OSError(errno.EPERM, "its drive ignores permissions, so keys would be public")
         with tempfile.TemporaryFile(dir=security) as file:
             file.write(bytes(START_BYTES))
     except OSError as error:
@@ -340,6 +344,13 @@ def to_cluster_id(cluster_id: str) -> str:
 
 def _suffix(cluster_id: str) -> str:
     return f"-{to_cluster_id(cluster_id)}" if cluster_id else ""
+
+
+def _is_open(directory: Path) -> bool:
+    try:
+        return privacy.access_of(directory).is_open
+    except OSError:
+        return False
 
 
 def _spare_ipython_dir() -> Path:

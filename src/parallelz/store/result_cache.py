@@ -147,6 +147,10 @@ class Cache:
 
     def shelf(self, name: str, digest: bytes) -> Shelf:
         """Return the results of a function in one state, as they are now."""
+        if not os.path.lexists(self._root):  # create it now, to refuse it before any task runs
+            with contextlib.suppress(OSError):  # storing the results will report it
+                self.directory.mkdir(0o700, parents=True, exist_ok=True)
+                privacy.make_private_dir(self._root)
         shelf = _open_shelf(self._checked_root() / f"{_slug(name)}-{digest.hex()}", os.getpid())
         shelf.bytes_max = limit = self.bytes_max
         if self._chosen_bytes is not None and limit != _stored_limit(self._root):
@@ -180,6 +184,13 @@ class Cache:
     def _checked_root(self) -> Path:
         root = self._root
         if os.path.lexists(root) and not _is_ours(root.resolve()):
+            if privacy.ignores_permissions(root):
+                is_default = self.directory == Cache().directory
+                how = "Set IPYTHONDIR to" if is_default else "Use cache=True, or"
+                raise CannotCache(
+                    f"the drive of {self.directory} ignores permissions, so other users could"
+                    f" put their code into a cache there. {how} a directory on another drive"
+                )
             raise CannotCache(
                 f"{root} belongs to another user, or others can write to it, so reading it"
                 " could run their code. Choose another directory, or, if it is yours, use"

@@ -42,6 +42,20 @@ def new_private_dir(prefix: str, parent: str | Path | None = None) -> Path:
     return path
 
 
+def ignores_permissions(directory: Path) -> bool:
+    """Return whether others can change even a new private directory in this one.
+
+    That is so on Windows drives in WSL, and on some network shares.
+    """
+    try:
+        probe = new_private_dir(".", directory)
+        is_open = access_of(probe).others_may_write
+        probe.rmdir()
+    except OSError:
+        return False
+    return is_open
+
+
 def is_private(directory: Path, *, may_be_read: bool = False) -> bool:
     """Return whether a directory is this user's, is no link, and is closed to others."""
     try:

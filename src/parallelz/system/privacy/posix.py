@@ -20,14 +20,24 @@ def user_tag() -> str:
 def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
     """Return who may use a file or directory, given its path or descriptor."""
     status = os.stat(file, follow_symlinks=follows_links)
+    is_ours = status.st_uid == os.geteuid()
+    others = 0o007 if is_ours and _is_group_of_pod(status.st_gid) else 0o077
     return Access(
-        is_ours=status.st_uid == os.geteuid(),
+        is_ours=is_ours,
         is_administrators=status.st_uid == 0,
-        is_open=bool(status.st_mode & 0o077),
-        others_may_write=bool(status.st_mode & 0o022),
+        is_open=bool(status.st_mode & others),
+        others_may_write=bool(status.st_mode & others & 0o022),
         owner=f"uid {status.st_uid}",
         permissions=f"mode {stat.S_IMODE(status.st_mode):04o}",
     )
+
+
+def _is_group_of_pod(gid: int) -> bool:
+    """Return whether this process runs in a pod of Kubernetes, and belongs to the group.
+
+    Each start of a pod with an ``fsGroup`` opens all files of its volumes to that group.
+    """
+    return "KUBERNETES_SERVICE_HOST" in os.environ and gid in (os.getegid(), *os.getgroups())
 
 
 def make_directory(path: Path) -> None:
