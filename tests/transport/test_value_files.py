@@ -140,7 +140,7 @@ def test_spilled_values_are_swept_only_without_a_depot_and_on_their_own_host(
     spill("killed")
     spill("suspended").touch()
     with monkeypatch.context() as patch:
-        patch.setattr("platform.node", lambda: "another")
+        patch.setattr("socket.gethostname", lambda: "another")
         spill("far")
     for path in tmp_path.iterdir():
         os.utime(path, (0, 0))

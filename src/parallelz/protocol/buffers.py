@@ -154,6 +154,12 @@ class MappedFile:
         return SharedBuffer(ref, self)
 
 
+REMOVED_AT_LOGOUT = (
+    "With RemoveIPC=yes, systemd deletes your shared memory when you log out of a host;"
+    " `loginctl enable-linger` prevents that"
+)
+
+
 class Gone:
     """Replaces the holder if the memory cannot be read, and has the reason."""
 

@@ -127,7 +127,7 @@ def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Ans
     """
     info, alive_fd, memory_limit, _ = _surroundings[0]
     here = versions_of(set(versions) - {"python"})
-    answer = Answer(platform.node(), sys.executable)
+    answer = Answer(socket.gethostname(), sys.executable)
     if different := {name: here[name] for name in versions if here[name] != versions[name]}:
         return answer._replace(versions=different)
     ip = _own_address(info, towards) if towards else LOOPBACK

@@ -34,7 +34,14 @@ from collections.abc import Callable, Iterator
 from itertools import filterfalse
 from pathlib import Path
 
-from parallelz.protocol.buffers import Buffer, Gone, MappedFile, SharedBuffer, SharedRef
+from parallelz.protocol.buffers import (
+    REMOVED_AT_LOGOUT,
+    Buffer,
+    Gone,
+    MappedFile,
+    SharedBuffer,
+    SharedRef,
+)
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.descriptors import SpareDescriptor
 from parallelz.system.file_locks import lock, open_directory, try_lock
@@ -152,7 +159,8 @@ class Leases:
         except (OSError, LookupError) as error:
             if not wait and isinstance(error, OSError) and error.errno in OUT_OF_FILES:
                 raise BlockingIOError(str(error)) from None
-            buffer = SharedBuffer(ref, Gone(str(error)))
+            cause = f". {REMOVED_AT_LOGOUT}" if isinstance(error, FileNotFoundError) else ""
+            buffer = SharedBuffer(ref, Gone(f"{error}{cause}"))
         self._spare.reserve()
         return buffer
 

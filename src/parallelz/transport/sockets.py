@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import getpass
 import os
-import platform
 import secrets
 import socket
 import struct
@@ -118,7 +117,7 @@ def peer_info() -> PeerInfo:
         user = user_tag()
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     return PeerInfo(
-        host=platform.node(),
+        host=socket.gethostname(),
         host_id=host_id(),
         pid=os.getpid(),
         user=user,

@@ -21,16 +21,23 @@ import errno
 import hashlib
 import itertools
 import os
-import platform
 import secrets
 import shutil
+import socket
 import struct
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from parallelz.options.values import size_text
-from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef, view_of
+from parallelz.protocol.buffers import (
+    REMOVED_AT_LOGOUT,
+    Buffer,
+    Gone,
+    SharedBuffer,
+    SharedRef,
+    view_of,
+)
 from parallelz.protocol.held import Marker, is_key, marker_in, markers_for
 from parallelz.system.file_locks import lock, open_directory, try_lock, unlock
 from parallelz.system.files import open_fd, reserve, write_at
@@ -60,7 +67,8 @@ class _Vanished(Gone):
     """Replaces a value whose file does not exist, or was cut short."""
 
     def __init__(self, key: str) -> None:
-        super().__init__(f"their file was removed from the host {platform.node()}")
+        host = socket.gethostname()
+        super().__init__(f"their file was removed from the host {host}. {REMOVED_AT_LOGOUT}")
         self.key = key
 
 
@@ -384,7 +392,7 @@ def vanished_keys(buffers: Iterable[Buffer]) -> set[str]:
 
 def _spill_prefix() -> str:
     """Return how this host names directories on disk; others may not see its locks."""
-    return f"{PREFIX}_{hashlib.sha256(platform.node().encode()).hexdigest()[:8]}_"
+    return f"{PREFIX}_{hashlib.sha256(socket.gethostname().encode()).hexdigest()[:8]}_"
 
 
 def _furnish(directory: Path, depot_id: str, disk: Path, bytes_max: int) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import errno
-import platform
 import secrets
+import socket
 import threading
 import time
 from collections import deque
@@ -85,8 +85,8 @@ class KeptResults:
             if not order.is_required:
                 return outcome
             text = (
-                f"the host {platform.node()} cannot keep the result: {error.strerror}. Drop"
-                " results that you no longer need, or run the task without keep=True"
+                f"the host {socket.gethostname()} cannot keep the result: {error.strerror}."
+                " Drop results that you no longer need, or run the task without keep=True"
             )
         info = ErrorInfo("OSError", text, f"OSError: {text}")
         return structs.replace(
