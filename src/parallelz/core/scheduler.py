@@ -40,6 +40,7 @@ from parallelz.core.events import (
     Warn,
 )
 from parallelz.core.intake import Intake
+from parallelz.core.job_losses import advice_on_job
 from parallelz.core.memory_losses import MemoryLosses
 from parallelz.core.needs import needs_of
 from parallelz.core.placement import Draw, LeastLoad, Room
@@ -473,6 +474,8 @@ class Scheduler:
             self.board.actions.append(EngineLeft(engine.id, event.cause))
         text = loss_message(engine.info, event.cause)
         explained = loss_message(engine.info, self._memory.note_death(engine, event))
+        left_s = self.board.planner.hosts.of[engine.id].end_s - self.board.now_s
+        advice = "" if engine.is_dismissed else advice_on_job(engine.info.peer, event, left_s)
         lanes = list(engine.lanes)
         self.board.planner.remove(engine)
         self.roster.remove(engine, text)
@@ -482,6 +485,7 @@ class Scheduler:
         for batch, has_started in self._taken_from(engine, event.started_count):
             is_running = has_started and batch is current and batch.count == 1
             own = ErrorInfo("EngineError", explained) if is_running else error
+            own = own if batch.is_direct else ErrorInfo("EngineError", own.evalue + advice)
             if not self._ends_with(
                 batch, engine, own, has_started=has_started, is_running=is_running
             ):

@@ -27,6 +27,7 @@ ABORTED = "aborted"
 UNFINISHED = "unfinished"
 
 RETIRED = "it has run its maxtasksperchild"
+ORPHANED = "its supervisor is gone"
 LEAKED = "it was replaced before a leak in its tasks reached its memory_limit"
 MEMORY_REMEDY = (
     "Set retries=1 on the view (pool.view in a Pool) to run such a task again alone, or"
