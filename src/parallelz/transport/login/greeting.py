@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 
 import msgspec
@@ -13,6 +12,10 @@ from parallelz.protocol.messages import PROTOCOL_VERSION
 MARK = "parallelz-agent:"
 OWN_VERSION: str = sys.modules["parallelz"].__version__
 OWN_PYTHON = "{}.{}".format(*sys.version_info)
+# No package index has this project, so a stranger could supply its name there.
+_HOW_TO_INSTALL = (
+    "install your copy of parallelz there, as the first step of docs/laptop.md shows"
+)
 
 # Any Python can run this, even Python 2. What others print later must not reach the pipes.
 BOOTSTRAP = f"""\
@@ -46,36 +49,30 @@ class Greeting(msgspec.Struct):
     error: str = ""
 
     def check(self, host: str) -> None:
-        """Raise ClusterError, with the command that helps, if the environments differ."""
+        """Raise ClusterError, with the remedy, if the environments differ."""
         which, own = f"{self.executable} on {host}", OWN_VERSION
         if self.python != OWN_PYTHON:
             raise ClusterError(
                 f"{which} is Python {self.python}, but this program runs on Python"
                 f" {OWN_PYTHON}, and functions need the same version on both. {how_to_create()}"
             )
-        force = ""
         if self.version and self.version != own:
             fault = f"has parallelz {self.version}, but this program has {own}"
         elif self.error:
             fault = f"cannot import parallelz ({self.error})"
         elif self.protocol != PROTOCOL_VERSION:
-            fault, force = f"has another build of parallelz {own}", "--force-reinstall "
+            fault = f"has another build of parallelz {own}"
         else:
             return
-        python, package = shlex.quote(self.executable), f"{force}parallelz=={own}"
         raise ClusterError(
-            f"{which} {fault}. Choose another environment with python= or setup=, or run one of"
-            f" these commands there:\n\n    {python} -m pip install {package}"
-            f"\n    uv pip install --python {python} {package}"
+            f"{which} {fault}. Choose another environment with python= or setup=, or"
+            f" {_HOW_TO_INSTALL}"
         )
 
 
 def how_to_create() -> str:
     """Tell the user how to get a suitable Python on the other host."""
-    directory = f"~/parallelz-{OWN_PYTHON}"
     return (
-        "Choose an environment with python= or setup=. To create one, run this there, and then"
-        f' pass python="{directory}/bin/python":\n\n'
-        f"    uv venv --python {OWN_PYTHON} {directory}\n"
-        f"    uv pip install --python {directory} parallelz=={OWN_VERSION}"
+        "Choose an environment with python= or setup=. To create one, run"
+        f" `uv venv --python {OWN_PYTHON} ~/env` on that host. Then {_HOW_TO_INSTALL}"
     )

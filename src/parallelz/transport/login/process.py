@@ -119,7 +119,7 @@ class LoginProcess:
             "proxyjump",
             "proxycommand",
         }
-        options = []
+        options = ["-oClearAllForwardings=yes"]  # leave those ports to the user's own logins
         if configured.get("connecttimeout", "none") == "none" and not proxy_may_prompt:
             options.append(f"-oConnectTimeout={CONNECT_TIMEOUT_S}")
         if self._may_prompt:
