@@ -49,12 +49,11 @@ def wait_for_engines(
             return
         except TimeoutError:
             if remaining_s <= _DEATH_CHECK_PERIOD_S:
-                if why := sets.why_waiting() or sets.why_silent():
-                    raise TimeoutError(
-                        f"{n} engines not ready in {timeout_s:g} seconds,"
-                        f" {len(client)} are: {why}\nTo wait longer, raise engine_timeout"
-                    ) from None
-                raise
+                why = sets.why_waiting() or sets.why_silent()
+                raise TimeoutError(
+                    f"{n} engines not ready in {timeout_s:g} seconds, {len(client)} are"
+                    f"{why and f': {why}'}\nTo wait longer, raise engine_timeout"
+                ) from None
         for launched in (*sets.by_id().values(), *own):
             if launched.state == "after":
                 raise ClusterError(launched.explain_end())

@@ -204,9 +204,19 @@ def start_script(
     steps.append(f"{'exec ' if is_job else ''}{program} {shlex.join(arguments)}")
     if not setup:
         return "\n".join(steps)
-    lines = re.split(r"\r?\n", setup.removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n"))
     kept = [_KEEP_VARIABLES] if is_job else []
     fatal = "true" if is_strict else "false" if is_job else _IS_LAST_COMMAND
-    rule = f"parallelz_is_fatal() {{ {fatal}; }}"
-    first = [*kept, _AFTER_PROFILE, rule, shlex.join(["set", "--", *lines]), _RUN_LINES]
+    first = [*kept, _AFTER_PROFILE, _running_lines(setup, fatal)]
     return _LOG_IN.format(script=shlex.quote("\n".join([_READ_PROFILE, *first, *steps])))
+
+
+def setup_script(setup: str) -> str:
+    """Return commands that run `setup` as in a job, but in the present shell."""
+    return f"exec 7<&0 8>&1\n{_running_lines(setup, 'false')}"
+
+
+def _running_lines(setup: str, fatal: str) -> str:
+    """Return commands that run `setup`; a failure ends them if the test `fatal` holds."""
+    lines = re.split(r"\r?\n", setup.removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n"))
+    rule = f"parallelz_is_fatal() {{ {fatal}; }}"
+    return "\n".join([rule, shlex.join(["set", "--", *lines]), _RUN_LINES])

@@ -9,6 +9,7 @@ import pytest
 
 from parallelz.launch.batch.environment import (
     chosen_variables,
+    inherited_variables,
     private_file,
     public_variables,
     write_private,
@@ -32,9 +33,23 @@ def test_secrets_and_what_nobody_named_are_not(name: str) -> None:
     assert public_variables({name: "x"}) == {}
 
 
-def test_a_system_may_need_to_know_who_we_are() -> None:
-    given = {"SLURM_JWT": "x", "MY_TOKEN": "y"}
-    assert public_variables(given, also=["SLURM_JWT"]) == {"SLURM_JWT": "x"}
+def test_a_module_does_not_count_as_loaded_without_its_variables() -> None:
+    given = {"MODULEPATH": "x", "LOADEDMODULES": "solver", "_LMFILES_": "y", "SOLVER": "7"}
+    assert public_variables(given) == {"MODULEPATH": "x"}
+
+
+def test_all_but_our_secrets_is_inherited() -> None:
+    kept = "SCRATCH MY_TOKEN BASH_FUNC_module%% SLURM_ACCOUNT CUDA_VISIBLE_DEVICES PGHOST"
+    secrets = "PARALLELZ_DATABASE_URL PARALLELZ_PRIVATE_OPTIONS PGPASSWORD"
+    given = dict.fromkeys(f"{kept} {secrets}".split(), "x")
+    assert [*inherited_variables(given)] == kept.split()
+
+
+def test_an_enclosing_job_keeps_its_size_its_devices_and_its_ranks() -> None:
+    kept = "SCRATCH SLURM_CONF SLURM_JWT SLURM_MPI_TYPE SBATCH_ACCOUNT"
+    of_job = "SLURM_JOB_ID SLURM_CPU_BIND SRUN_DEBUG PMI_RANK CUDA_VISIBLE_DEVICES TMPDIR"
+    given = dict.fromkeys(f"{kept} {of_job}".split(), "x")
+    assert [*inherited_variables(given)] == kept.split()
 
 
 def test_a_shell_reads_what_was_chosen_as_it_was(tmp_path: Path) -> None:

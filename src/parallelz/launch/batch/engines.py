@@ -159,6 +159,12 @@ class BatchJobs(Launcher):
         self.log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n", "utf-8")
         self._follow(job_ids)
 
+    def check_start(self) -> None:
+        """Raise the errors of `start` that show without submitting a job."""
+        check_variables(self._private_variables())
+        self._scripts()
+        self.queue.check_program()
+
     def _submit(self, number: int, script: str) -> str:
         (self._log_dir / f"job-{number}").mkdir(parents=True, exist_ok=True)
         path = self._script_file(number)
@@ -345,7 +351,19 @@ class BatchJobs(Launcher):
         log = self._job_log(list(self._jobs).index(job_id) + 1)
         said = last_lines(log)
         shown = f"Its last words:\n\n{said}\n\n" if said else "It printed nothing. "
+        if not log.exists() and self._must_have_log(self._jobs[job_id]):
+            return (
+                f"{shown}It has not even created {log}, so jobs probably cannot write there."
+                " Choose a directory that they can write to with profile_dir (--profile-dir)"
+            )
         return f"{shown}Its output: {log}"
+
+    def _must_have_log(self, job: Job) -> bool:
+        """Return whether a job has failed by itself, and was told to write to its log."""
+        is_ours = isinstance(self.system, BatchSystem) and not getattr(
+            self._config, "template", ""
+        )
+        return is_ours and job.exit_code not in (None, 0, -signal.SIGTERM)
 
 
 class _Slot(msgspec.Struct):
@@ -459,7 +477,7 @@ class JobEngines(EngineSet, BatchJobs):
     def is_system_up(self) -> bool:
         """Return whether the batch system answers a query now."""
         try:
-            self.queue.ask(list(self._jobs)[:1])
+            self.queue.ask(list(self._jobs)[:1] or ["1"])  # any id will do
         except QueueError:
             return False
         return True
@@ -569,6 +587,20 @@ class BatchEngines(JobEngines):
             script(n, self._job_log(number), self._place, self._set_id, variables)
             for number, n in enumerate(spread(self.n, self._config.nodes), 1)
         ]
+
+    def why_silent(self) -> str:
+        """Return why the engines of a running job may not join, with its last output."""
+        running = [
+            job_id for job_id, job in self._jobs.copy().items() if job.state == "running"
+        ]
+        if not running:
+            return ""
+        return (
+            f"{self.system.name} job {running[0]} is running, so its engines are either slow to"
+            " start or cannot reach the controller. If a firewall keeps jobs from the login"
+            f' node, run the controller in a job, too: controller="{self.system.name}".'
+            f" {self._log_tail(running[0])}"
+        )
 
 
 def describe_job_end(job: Job) -> str:

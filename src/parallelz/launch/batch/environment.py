@@ -1,7 +1,9 @@
 """Chooses the environment variables of batch jobs, and keeps secret ones private.
 
-Grid Engine, PBS and HTCondor show the variables of a job to every user, and other systems store
-them. So jobs are submitted only with variables that say where programs are and how they run.
+Grid Engine, PBS and HTCondor show the variables of a job to every user. So their jobs are
+submitted only with variables that say where programs are and how they run. Slurm shows them to
+nobody, so its jobs inherit what they would from a plain ``sbatch``.
+
 Variables that the user names, and those that a controller needs for its database, are written
 to a file beside the connection files. Only its owner can read it. The job's script loads it.
 """
@@ -26,7 +28,8 @@ PUBLIC_VARIABLES = (
     *("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "PYTHONUTF8", "PYTHONWARNINGS"),
     *("IPYTHONDIR", "MPLBACKEND", "PARALLELZ_*"),
     *("OMP_*", "KMP_*", "MKL_*", "OPENBLAS_*", "GOTO_*", "BLIS_*", "NUMEXPR_*", "VECLIB_*"),
-    *("MALLOC_*", "MODULEPATH", "MODULESHOME", "LOADEDMODULES", "_LMFILES_", "LMOD_*"),
+    # Not LOADEDMODULES: `module load` would skip modules whose variables are missing.
+    *("MALLOC_*", "MODULEPATH", "MODULESHOME", "LMOD_*"),
     # The commands of the batch systems need these to find their daemons.
     *("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SBATCH_*"),
     *("PBS_CONF_FILE", "PBS_DEFAULT", "PBS_SERVER*", "PBS_PRIMARY", "PBS_SECONDARY"),
@@ -34,7 +37,7 @@ PUBLIC_VARIABLES = (
     *("SGE_*", "LSF_*", "LSB_*", "EGO_*", "CONDOR_*", "_CONDOR_*", "KRB5CCNAME"),
 )
 _OF_ONE_JOB = (
-    "SBATCH_MEM_BIND_*",
+    *("SBATCH_MEM_BIND_*", "SLURM_MEM_PER_*", "parallelz_failures"),
     *("SGE_TASK_*", "SGE_O_*", "SGE_BINDING", "SGE_HGR_*", "SGE_STD*", "SGE_JOB_*"),
     *("SGE_CWD_PATH", "LSB_JOBID", "LSB_BATCH_JID", "LSB_JOBINDEX*", "LSB_JOBNAME"),
     *("LSB_JOBFILENAME", "LSB_*HOSTS", "LSB_*HOSTFILE", "LSB_DJOB_*", "LSB_BIND_*"),
@@ -42,7 +45,13 @@ _OF_ONE_JOB = (
     *("LSB_OUTPUTFILE", "LSB_ERRORFILE", "CONDOR_*INHERIT", "_CONDOR_*_AD", "_CONDOR_JOB_*"),
     *("_CONDOR_SLOT*", "_CONDOR_SCRATCH_DIR", "_CONDOR_ANCESTOR_*", "_CONDOR_Assigned*"),
 )
-"""Public variables that describe the job in which this process runs, not a new one."""
+"""Variables that describe the job in which this process runs, not a new one."""
+_SET_IN_JOBS = (
+    *("SLURM_*", "SLURMD_*", "SRUN_*", "PBS_*", "PMI_*", "PMIX_*", "OMPI_COMM_WORLD_*"),
+    *("*_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL", "ZE_AFFINITY_MASK"),
+)
+"""These do so only inside a job. Elsewhere they are settings of the user or the site."""
+_SETTINGS = (*PUBLIC_VARIABLES, "SLURM_JWT", "SLURM_MPI_TYPE")
 _JOB_MARKS = ("SLURM_JOB_ID", "PBS_JOBID", "SGE_O_HOST", "LSB_JOBID", "_CONDOR_JOB_AD")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 DATABASE_VARIABLES = (DATABASE_VARIABLE, "PG*")
@@ -51,23 +60,20 @@ _SECRET = re.compile(
 )
 
 
-def public_variables(environ: Mapping[str, str], also: Iterable[str] = ()) -> dict[str, str]:
-    """Return the variables for a command that submits a job.
-
-    Parameters
-    ----------
-    also
-        Names of further variables, which the batch system does not show to others.
-    """
-    public = chosen_variables(environ, PUBLIC_VARIABLES)
+def inherited_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return all variables except our secrets, and those of an enclosing job."""
+    ours = chosen_variables(environ, ("PARALLELZ_*", *DATABASE_VARIABLES))
+    left_out = [*_OF_ONE_JOB, *filter(_SECRET.search, ours)]
     if any(name in environ for name in _JOB_MARKS):
-        public.pop("TMPDIR", None)  # it is usually on this node only, and ends with this job
-    public = without_variables(public, _OF_ONE_JOB)
-    return {
-        name: text
-        for name, text in environ.items()
-        if name in also or (name in public and not _SECRET.search(name))
-    }
+        left_out += without_variables(chosen_variables(environ, _SET_IN_JOBS), _SETTINGS)
+        left_out.append("TMPDIR")  # it is usually on this node only, and ends with this job
+    return without_variables(environ, left_out)
+
+
+def public_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return those of the `inherited_variables` that every user may see."""
+    public = chosen_variables(inherited_variables(environ), PUBLIC_VARIABLES)
+    return {name: text for name, text in public.items() if not _SECRET.search(name)}
 
 
 def chosen_variables(environ: Mapping[str, str], patterns: Sequence[str]) -> dict[str, str]:

@@ -252,11 +252,12 @@ def script_of(
 def _own_directives(
     system: BatchSystem, options: BatchOptions | BatchControllerOptions
 ) -> list[str]:
-    """Return the user's directives. Without its prefix, one would also hide all later ones."""
-    return [
+    """Return the user's lines, with directives first: systems stop at the first command."""
+    text = "\n".join(
         f"{system.prefix} {line}" if line.lstrip().startswith("-") else line
         for line in options.directives
-    ]
+    )
+    return sorted(text.splitlines(), key=lambda line: not line.startswith(system.prefix))
 
 
 def _own_walltime_s(system: BatchSystem, options: BatchOptions) -> int:

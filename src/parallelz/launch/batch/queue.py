@@ -13,6 +13,7 @@ import contextlib
 import logging
 import os
 import re
+import shutil
 import subprocess
 import threading
 import time
@@ -21,7 +22,11 @@ from pathlib import Path
 from typing import IO, Protocol, TypeVar
 
 from parallelz.errors import ClusterError
-from parallelz.launch.batch.environment import public_variables, without_variables
+from parallelz.launch.batch.environment import (
+    inherited_variables,
+    public_variables,
+    without_variables,
+)
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem
 from parallelz.system.own_process import user_name
 from parallelz.system.process_groups import signal_group
@@ -34,7 +39,7 @@ T = TypeVar("T")
 COMMAND_TIMEOUT_S = 30.0
 NOTICE_PERIOD_S = 3.0  # a command that takes longer may be asking for something
 SUBMIT_PERIOD_S = 0.1
-PERIOD_FIRST_S, PERIOD_MAX_S, PERIOD_GROWTH = 0.25, 15.0, 2.0  # between queries
+PERIOD_FIRST_S, PERIOD_MAX_S, PERIOD_GROWTH = 0.25, 60.0, 2.0  # between queries
 FAILURES_MAX = 3  # in a row; beyond this, nothing is submitted
 UNSEEN_GRACE_S = 30.0  # a job that is missing from the list for longer has ended
 
@@ -67,7 +72,7 @@ class BatchQueue:
     def __init__(self, system: JobSystem) -> None:
         self.system = system
         self._holders: list[JobHolder] = []
-        self._seen_s: dict[str, float] = {}  # when a job was last listed, or first missed
+        self._missed_s: dict[str, float] = {}  # since when a job has not been listed
         self._failure_count = 0  # failed queries since the last answer
         self.last_error = ""  # why the last query failed, if it did
         self._period_s = PERIOD_FIRST_S
@@ -153,11 +158,7 @@ class BatchQueue:
                 start_new_session=True,  # a Ctrl-C must not reach it
             )
         except FileNotFoundError:
-            raise QueueError(
-                f"there is no program {command[0]!r} on this host: start the cluster on one"
-                f" that can submit jobs to {self.system.name}, such as a login node. If a"
-                " module provides it, load that first; with host=, do so in setup="
-            ) from None
+            raise self._missing(command[0]) from None
         except OSError as error:
             raise QueueError(f"cannot run {command[0]}: {error}") from error
         with process:
@@ -167,6 +168,18 @@ class BatchQueue:
                 signal_group(process.pid, SIGKILL)  # with its credential plugins
                 raise
         return subprocess.CompletedProcess(command, process.returncode, output, errors)
+
+    def check_program(self) -> None:
+        """Raise QueueError if this host lacks the program that submits jobs."""
+        if shutil.which(self.system.submit[0]) is None:
+            raise self._missing(self.system.submit[0])
+
+    def _missing(self, program: str) -> QueueError:
+        return QueueError(
+            f"there is no program {program!r} on this host: start the cluster on one"
+            f" that can submit jobs to {self.system.name}, such as a login node. If a"
+            " module provides it, load that first; with host=, do so in setup="
+        )
 
     def _note_answer(self, error: str) -> None:
         """Record why a query has failed; "": it has not."""
@@ -196,8 +209,9 @@ class BatchQueue:
             self._submitted_s = time.monotonic()
         command = self.system.submit
         environment = None
-        if self.system.copies_environment:  # then everybody can see it
-            environment = public_variables(os.environ, self.system.credentials)
+        if self.system.copies_environment:
+            choose = inherited_variables if self.system.hides_environment else public_variables
+            environment = choose(os.environ)
             for name in self.system.overriding_variables(script):
                 environment.pop(name, None)
         try:
@@ -276,17 +290,17 @@ class BatchQueue:
             now_s = time.monotonic()
             job = states.get(job_id)
             if job is None:
-                unseen_s = now_s - self._seen_s.setdefault(job_id, now_s)
+                unseen_s = now_s - self._missed_s.setdefault(job_id, now_s)
                 is_over = holder.is_stopping or unseen_s >= UNSEEN_GRACE_S
                 job = self._unlisted_job(job_id, is_over=is_over)
+                if job is None and not unseen_s:  # it has probably just ended
+                    self.hurry()
             elif job.state == "ended" and job.exit_code is None:
                 # Otherwise the exit code stays unknown.
                 with contextlib.suppress(QueueError):
                     job = self._details(job_id) or job
             if job is not None:
-                self._seen_s[job_id] = now_s
-                if job.state == "ended":
-                    self._seen_s.pop(job_id, None)
+                self._missed_s.pop(job_id, None)
                 holder.take(job_id, job)
 
     def ask(self, job_ids: Sequence[str]) -> dict[str, Job | None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 from collections.abc import Sequence
@@ -33,9 +34,13 @@ _HOLDS = ("JobHeldUser", "JobHeldAdmin", "requeued held", "requeued_held")
 # By default, Slurm accepts a job that exceeds these limits, and keeps it in the queue.
 _REMEDIES = {
     "PartitionTimeLimit": "Shorten walltime, or choose another queue",
-    "PartitionConfig": "Raise nodes, because all engines of a job share one node. Or ask for"
-    " less time, cores or memory, or choose another queue",
+    "PartitionConfig": "Raise nodes in launcher_options, because all engines of a job share"
+    " one node. Or ask for less time, cores or memory, or choose another queue",
 }
+_LARGER_THAN_A_NODE = re.compile(
+    r"(?:CPU count per node|Memory specification) can not be satisfied"
+    r"|node configuration is not available|More processors requested than permitted"
+)
 _LIMIT_OF_A_JOB = re.compile(r"(?:QOS|Assoc)Max\w+Per(?:Job|Node)(?:Limit)?")
 
 _OPTION = re.compile(r"(?<!\S)(?:--([a-z-]+)(?:=\S|\s|$)|-([A-Za-z]))")
@@ -69,10 +74,10 @@ class Slurm(BatchSystem):
     name = "slurm"
     prefix = "#SBATCH"
     submit = ("sbatch", "--parsable")
-    submitted = r"(\d+(?:;\S+)?)"
+    submitted = r"(?:Submitted batch job )?(\d+(?:;\S+)?)"  # a wrapper may ignore --parsable
     # With --full, the shell of the script gets the signal, too.
     cancel = ("scancel", "--full")
-    credentials = ("SLURM_JWT",)
+    hides_environment = True
     passes_signals = "supervisor"
     cancelled = ("CANCELLED",)
     ignored_variables = ("SQUEUE_*", "SCANCEL_*", "SACCT_*", "SCONTROL_*", "SLURM_CLUSTERS")
@@ -92,6 +97,17 @@ class Slurm(BatchSystem):
         lines += request.options(memory_mb="--mem={}M", queue="--partition={}")
         lines += request.options(account="--account={}", gpus="--gres=gpu:{}")
         return [f"{self.prefix} {line}" for line in lines]
+
+    def script(self, directives: Sequence[str], body: str) -> str:
+        """Return a complete script. Only bash passes on functions, such as ``module``."""
+        script = super().script(directives, body)
+        if any(name.startswith("BASH_FUNC_") for name in os.environ):
+            return script.replace("/bin/sh", "/usr/bin/env bash", 1)
+        return script
+
+    def advice(self, refusal: str) -> str:
+        """Return advice for a job that no node can hold, or ""."""
+        return _REMEDIES["PartitionConfig"] if _LARGER_THAN_A_NODE.search(refusal) else ""
 
     def overriding_variables(self, script: str) -> set[str]:
         """Return the variables of the options in a script, because sbatch prefers these."""

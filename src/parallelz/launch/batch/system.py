@@ -75,8 +75,8 @@ class JobSystem(ABC):
     """The command that explains why the job ``{id}`` waits, for `why`."""
     copies_environment = True
     """Whether a job may get the variables of the command that submits it."""
-    credentials: tuple[str, ...] = ()
-    """Variables that authenticate the commands. The system does not show them to others."""
+    hides_environment = False
+    """Whether other users are known not to see these variables."""
     passes_signals: Literal["", "supervisor", "all"] = ""
     """Which processes get a signal from `signal_command`; "": there is no such command."""
     sets_threads = False

@@ -23,6 +23,7 @@ from parallelz.launch.launcher import Place
 from parallelz.options.option import Option, as_arguments
 from parallelz.options.values import to_size
 from parallelz.system.commands import module_command
+from parallelz.system.shell_scripts import setup_script
 
 FILES = "/run/parallelz"  # where pods find the files of the Secret
 VARIABLES, CONNECTION, SECRETS = "variables.sh", "engine.json", "controller.json"
@@ -251,7 +252,9 @@ def _filled(
     command: str,
     fields: Mapping[str, str | int],
 ) -> str:
-    lines = [f". {FILES}/{VARIABLES}", *setup, *([options.setup] if options.setup else [])]
+    lines = [f". {FILES}/{VARIABLES}", *setup]
+    if options.setup:
+        lines.append(setup_script(options.setup))
     if options.directory:
         lines.append(shlex.join(["cd", options.directory]))
     script = "\n".join([*lines, f"exec {command}"])
