@@ -122,8 +122,8 @@ class Cluster:
     Parameters
     ----------
     n
-        How many engines to start (default: one per core, or what the launcher suggests; 1 with
-        `n_max`).
+        How many engines to start; may be 0 with `n_max` (default: one per core, or what the
+        launcher suggests; 1 with `n_max`).
     n_max
         Start more engines while tasks wait, up to this many, and end idle ones (default: the
         number of engines stays the same).
@@ -326,6 +326,7 @@ class Cluster:
                 cluster_id,
                 self.connect_client_sync,
                 self._at_exit,
+                arguments,
             )
         else:
             from parallelz.control.remote import RemoteControl  # most programs do not need it

@@ -75,7 +75,7 @@ def test_each_command_knows_its_version(name: str, capsys: pytest.CaptureFixture
     [
         [],
         ["begin"],
-        ["start", "-n", "0"],
+        ["start", "-n", "-1"],
         ["start", "-n", "many"],
         ["start", "--store", "mongodb"],
         ["start", "--store", "postgresql://scott:tiger@host/db"],
@@ -104,7 +104,7 @@ def test_misuse_is_status_2(argv: list[str]) -> None:
         (["start", "--ssh=login1"], "engines reach it with `ipenginez --ssh=HOST`"),
         (["start", "--cluster_dir=x"], "--cluster_dir is called --profile-dir today"),
         (["start", "--resources=gpu"], "gpu= is not a resource: give a name and a number"),
-        (["start", "-n", "x"], "argument -n: must be a whole number, 1 or more, not 'x'"),
+        (["start", "-n", "x"], "argument -n: must be a whole number, 0 or more, not 'x'"),
         (["start", "--port=99999"], "argument --port: must be a port: 1 to 65535"),
         (["start", "--engines=slrum"], "argument --engines: there is no launcher called"),
         (["start", "--scheme=lastload"], "argument --scheme: there is no scheme 'lastload'"),

@@ -22,8 +22,9 @@ from parallelz import settings
 from parallelz.cli import background, common, configured
 from parallelz.cli.watching import client_of
 from parallelz.cluster import Cluster
+from parallelz.control.other_nodes import stop_through_controller
 from parallelz.errors import ClusterError, ParallelzError
-from parallelz.launch import cluster_file, clusters
+from parallelz.launch import cluster_file, clusters, visitors
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, Launcher
@@ -184,14 +185,21 @@ def stop(args: argparse.Namespace) -> int:
     if args.all:
         found, unreadable = clusters.find(directory)
         errors += unreadable
-        cluster_ids = [each.cluster_id for each in found if each.is_local and each.is_running]
+        # On other hosts, a cluster without a watcher may be part of a script in a job.
+        cluster_ids = [
+            each.cluster_id
+            for each in found
+            if each.is_running
+            and (each.is_local or (each.watcher and visitors.is_reachable(each)))
+        ]
     status = common.DONE if cluster_ids else common.ALREADY_STOPPED
     for cluster_id in cluster_ids:
         try:
-            cluster = Cluster.from_file(
-                profile_dir=directory, cluster_id=cluster_id, load_profile=False
-            )
-            cluster.stop_cluster_sync()
+            path = settings.cluster_file(directory, cluster_id)
+            if (facts := _reachable_facts(path)).is_local:
+                Cluster.from_file(path, load_profile=False).stop_cluster_sync()
+            else:
+                stop_through_controller(facts)
         except NoCluster as error:
             common.say(f"ipclusterz: {error}", file=sys.stderr)
             status = common.ALREADY_STOPPED
@@ -200,20 +208,32 @@ def stop(args: argparse.Namespace) -> int:
             errors.append(error)  # continue with the others
             continue
         common.say(f"Stopped {_title(cluster_id)} in {directory}")
+        if not args.all and (others := cluster_file.other_clusters(path)):
+            common.say(others)
     if not cluster_ids:
         common.say(f"ipclusterz: no cluster is running in {directory}", file=sys.stderr)
     return _print_errors(errors) or status
 
 
+def _reachable_facts(path: Path) -> ClusterFacts:
+    """Do the same as `read_running`, but accept another host whose controller answers."""
+    facts = cluster_file.read_if_running(path)
+    if facts is not None and not facts.is_local and visitors.is_reachable(facts):
+        return facts
+    return cluster_file.read_running(path)
+
+
 def status(args: argparse.Namespace) -> int:
     """Show the processes of a cluster and ask its controller for the engines."""
-    directory = common.chosen_profile_dir(args)
+    path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
     try:
-        facts = cluster_file.read_running(settings.cluster_file(directory, args.cluster_id))
+        facts = _reachable_facts(path)
     except NoCluster as error:
         raise common.NothingThere(error) from None
     processes = _processes(facts)
     states = {name: _state_of(facts, each) for name, each in processes.items()}
+    if not facts.is_local:
+        states["controller"] = "running"  # it is reachable
     asks = states["controller"] == "running"
     engine_ids: list[int] = []
     away_ids: list[int] = []
@@ -231,7 +251,8 @@ def status(args: argparse.Namespace) -> int:
         shown["recorder"] = dict(recorder)
         common.say(json.dumps({**_as_dict(facts), **shown}, indent=1))
     else:
-        common.say(f"{_title(facts.cluster_id).capitalize()} in {facts.profile_dir}")
+        where = "" if facts.is_local else f" on {facts.host}"
+        common.say(f"{_title(facts.cluster_id).capitalize()} in {facts.profile_dir}{where}")
         for name, launched in processes.items():
             more = f"{_identity(launched)} {launched.log}" if launched else ""
             common.say(f"  {name:<12} {states[name]:<8} {more}")
@@ -241,7 +262,10 @@ def status(args: argparse.Namespace) -> int:
             if away_ids:
                 common.say(f"  {len(away_ids)} out of reach: {away_ids}")
             common.say(f"  {'history':<12} {history_line(recorder, facts)}")
-    in_order = all(state == "running" for state in states.values()) and not recorder["trouble"]
+        if others := cluster_file.other_clusters(path):
+            common.say(others)
+    fine = {"running"} if facts.is_local else {"running", "unknown"}
+    in_order = fine.issuperset(states.values()) and not recorder["trouble"]
     return common.DONE if in_order else common.FAILED
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import logging
 import os
 import signal
 import sys
@@ -40,13 +41,16 @@ from parallelz.launch.launcher import (
 )
 from parallelz.launch.local.engines import LocalWatcher
 from parallelz.options.option import changed
-from parallelz.options.values import named, to_count
+from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.scaling import waiting
-from parallelz.scaling.autoscaler import Autoscaler
+from parallelz.scaling.autoscaler import Autoscaler, check_jobs
 from parallelz.scaling.job_replacement import JobReplacer
 from parallelz.system import streams
 from parallelz.system.calls import fill_standard_streams
 from parallelz.system.lending import lenders
+from parallelz.system.process_groups import IS_POSIX
+
+logger = logging.getLogger(__name__)
 
 _started: dict[str, LocalControl] = {}  # running clusters of this process, by `socket_dir`
 
@@ -62,6 +66,8 @@ class LocalControl:
         Returns a new client, for the threads that add and replace engines.
     at_exit
         Called if Python exits while a cluster that was started here is running.
+    arguments
+        Those of `Cluster`, for a watcher that may succeed this process. None: this is one.
 
     Attributes
     ----------
@@ -82,6 +88,7 @@ class LocalControl:
         cluster_id: str | None,
         connect: Callable[[], Client],
         at_exit: Callable[[], object],
+        arguments: Mapping[str, Any] | None = None,
     ) -> None:
         self.config = config
         self.profile_dir = profile_dir
@@ -95,6 +102,8 @@ class LocalControl:
         self._may_rename = cluster_id is None
         self._connect = connect
         self._at_exit = at_exit
+        self._arguments = arguments
+        self._standby = contextlib.ExitStack()
         self._count_max = config.cluster.n_max
         self._scaling: Autoscaler | JobReplacer | None = None
         self._controller: LaunchedController | None = None
@@ -149,6 +158,8 @@ class LocalControl:
 
     def may_get_engines(self, present_count: int) -> bool:
         """Return whether more engines may join, given how many are present."""
+        if isinstance(self._scaling, Autoscaler) and not present_count:
+            return True
         return self._engine_sets.may_get_engines(present_count)
 
     def engine_count(self, n: int | None, options: EngineOptions | None = None) -> int:
@@ -161,7 +172,7 @@ class LocalControl:
             return default_count(
                 config.cluster.engines, config.engine_launcher, options or config.engine
             )
-        return named("n", to_count, chosen)
+        return named("n", to_count if self._count_max is None else to_count_or_0, chosen)
 
     def to_dict(self) -> dict[str, object]:
         """Return the content of the cluster file, or {} if the cluster is not running."""
@@ -198,13 +209,17 @@ class LocalControl:
         check_request(
             self._place(), most, config.engine, config.cluster.engines, config.engine_launcher
         )
+        if not count:  # the user may be gone when the first job is submitted
+            check_jobs(self._sample_set())
         controller = self._launch_controller()
         if controller.makes_files:
             controller.wait_ready(self.engine_timeout)
-        # Engines wait for the controller, so both can start at the same time.
-        self.start_engines(n)
+        if count:  # engines wait for the controller, so both can start at the same time
+            self.start_engines(n)
         controller.wait_ready(self.engine_timeout)
         self._follow_demand(count)
+        if not count and not self.shutdown_atexit:
+            self._arrange_successor()
 
     def start_controller(self) -> None:
         """Start the controller. After a failure, the caller must stop the rest."""
@@ -233,7 +248,8 @@ class LocalControl:
         options = with_program_libraries(options, self.engine_timeout)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
-        place, count = self._place(), self.engine_count(n, options)
+        place = self._place()
+        count = self.engine_count(n, options) or named("n", to_count, 1 if n is None else n)
         set_id = self._engine_sets.launch(
             place,
             count,
@@ -282,6 +298,7 @@ class LocalControl:
     def stop_controller(self) -> None:
         """Stop the controller, and remove the files of the cluster."""
         self._stop_scaling()
+        self._standby.close()
         watcher = self._announce_stop() if self.socket_dir else None
         if self._controller is not None:
             self._controller.stop(self.config.cluster.stop_grace_s)
@@ -324,6 +341,11 @@ class LocalControl:
         """Leave the cluster running, because this process is about to exit."""
         if self._controller is not None:
             self._controller.leave()
+        if not IS_POSIX and self._count_max is not None and not self.engine_sets():
+            logger.warning(
+                "The cluster has no engines, and gets none after this program has exited. On"
+                " Windows, start it with `ipclusterz start --daemonize` instead"
+            )
 
     # -- inside --------------------------------------------------------------------------------
 
@@ -405,8 +427,29 @@ class LocalControl:
             most = max(count_min, self._count_max)
             demand = Demand(count_min, most, self.config.cluster.idle_timeout)
             self._scaling = Autoscaler(
-                demand, self._engine_sets, self._connect, self.start_engines
+                demand, self._engine_sets, self._sample_set(), self._connect, self.start_engines
             )
+
+    def _sample_set(self) -> EngineSet:
+        """Return a set like those that the cluster adds, which is never started."""
+        config = self.config
+        return engine_launcher(config.cluster.engines)(
+            self._place(), 1, options=config.engine, launcher_options=config.engine_launcher
+        )
+
+    def _arrange_successor(self) -> None:
+        """Let a watcher start the engines when this process has exited."""
+        if self._arguments is None or not IS_POSIX:
+            return
+        from parallelz.control import standby, watcher_access  # most programs need neither
+
+        which = {
+            "profile": None,
+            "profile_dir": self.profile_dir,
+            "cluster_id": self.cluster_id,
+        }
+        watcher_access.store_order({**self._arguments, **which}, self.socket_dir, 0)
+        self._standby.callback(standby.dismiss, standby.start_standby(self.socket_dir))
 
     def _replace_jobs(self) -> None:
         # With `n_max`, `Autoscaler` submits jobs for the tasks that wait.

@@ -23,6 +23,7 @@ from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import with_arguments
 from parallelz.launch.launcher import EngineSet, LaunchedController
 from parallelz.launch.names import ClusterOptions
+from parallelz.launch.visitors import OnAnotherNode
 from parallelz.transport.login.calls import Reply, encode
 from parallelz.transport.login.script import Site
 from parallelz.transport.login.visit import Visit
@@ -31,6 +32,7 @@ from parallelz.transport.tunnel import SSHServer
 logger = logging.getLogger(__name__)
 
 _FAR_END = "parallelz.control.watcher_access"
+_OTHER_NODES = "parallelz.control.other_nodes"
 
 
 class RemoteControl:
@@ -61,7 +63,7 @@ class RemoteControl:
         self._at_exit = at_exit
         self._state = State()
         self._visit: Visit | None = None
-        self._address = ""  # of the watcher
+        self._address = ""  # of the watcher; "": it is on another node
 
     def attach(self) -> None:
         """Take up a running cluster."""
@@ -69,7 +71,8 @@ class RemoteControl:
         given = read_configuration(None, given=self._arguments["config"] or {})
         self._assigned_timeout_s = given.get("Cluster", {}).get("engine_timeout")
         self._open(Order(self._arguments, attaches=True))
-        self.to_dict()
+        if self._address:
+            self.to_dict()
 
     # -- state ---------------------------------------------------------------------------------
 
@@ -176,7 +179,11 @@ class RemoteControl:
 
     def stop_cluster(self) -> None:
         """Stop all engines, and then the controller."""
-        self._call_if_running("stop_cluster")
+        try:
+            self._call_if_running("stop_cluster")
+        except OnAnotherNode:
+            assert self._visit is not None
+            self._visit.call(f"{_OTHER_NODES}:stop_for_visit", encode(self._order_to_attach()))
         self.connections = []
         self.leave()
 
@@ -225,10 +232,18 @@ class RemoteControl:
         # The first finalizer also registers Python's hook for them, which must run after ours.
         weakref.finalize(self, visit.close)
         try:
-            self._find_watcher(visit, order)
+            try:
+                self._find_watcher(visit, order)
+            except OnAnotherNode:  # clients and `stop_cluster` only need the controller
+                socket_dir = visit.call(f"{_OTHER_NODES}:find_for_visit", encode(order))
+                self._state = State(socket_dir)
         except BaseException:
             self.leave()
             raise
+
+    def _order_to_attach(self) -> Order:
+        arguments = {**self._arguments, "cluster_id": self.cluster_id}
+        return Order(arguments, attaches=True, socket_dir=self.socket_dir)
 
     def _find_watcher(self, visit: Visit, order: Order) -> None:
         answer = visit.call(f"{_FAR_END}:open_watcher", encode(order))
@@ -257,9 +272,7 @@ class RemoteControl:
         if (visit := self._visit) is not None:
             answer = visit.call(f"{_FAR_END}:ask_watcher", self._address, request)
             if answer is None and self.socket_dir:  # the cluster may have outlived its watcher
-                arguments = {**self._arguments, "cluster_id": self.cluster_id}
-                order = Order(arguments, attaches=True, socket_dir=self.socket_dir)
-                self._find_watcher(visit, order)
+                self._find_watcher(visit, self._order_to_attach())
                 answer = visit.call(f"{_FAR_END}:ask_watcher", self._address, request)
         if answer is None:
             raise NoCluster(

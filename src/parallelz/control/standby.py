@@ -1,4 +1,4 @@
-"""Replaces a watcher that was killed, even while nobody is logged in.
+"""Replaces a watcher that was killed, or a program that has left a cluster without engines.
 
 The standby is only a shell that waits for the end of a pipe, so the limits of a login node on
 memory and processor time do not hit it. It has the watcher's directory and environment.
@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import subprocess
 import sys
-from collections.abc import Iterator
 
 import msgspec
 
@@ -21,17 +20,18 @@ from parallelz.system.pids import is_alive, wait_for_end
 from parallelz.transport.login.calls import Reply, encode
 
 
-@contextlib.contextmanager
-def standing_by(socket_dir: str) -> Iterator[None]:
-    """Start another watcher for a cluster if this process dies within the block."""
+def start_standby(socket_dir: str) -> subprocess.Popen[bytes]:
+    """Return a process that starts a watcher for a cluster when this process has ended."""
     me = ProcessId.current()
     python = [*module_command(__name__), socket_dir, str(me.pid), me.started]
     command = ["/bin/sh", "-c", 'read line; exec "$@"', "standby", *python]
-    with children.start(command, stdin=subprocess.PIPE, apart="session") as standby:
-        try:
-            yield
-        finally:
-            standby.kill()
+    return children.start(command, stdin=subprocess.PIPE, apart="session")
+
+
+def dismiss(standby: subprocess.Popen[bytes]) -> None:
+    """End a standby, because its cluster has stopped."""
+    with standby:
+        standby.kill()
 
 
 def main(socket_dir: str, pid: str, started: str) -> None:

@@ -27,8 +27,8 @@ from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.control.local import LocalControl
 from parallelz.control.orders import Launched, Order, Progress, Request, State
-from parallelz.control.standby import standing_by
-from parallelz.control.watcher_access import ADDRESS_FILE, ORDER_FILE, running_facts
+from parallelz.control.standby import dismiss, start_standby
+from parallelz.control.watcher_access import ADDRESS_FILE, running_facts, store_order
 from parallelz.launch import cluster_file
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import cluster_config
@@ -38,7 +38,6 @@ from parallelz.system.streams import redirect
 from parallelz.transport.login.calls import Reply, encode
 from parallelz.transport.login.multiplexer import in_thread
 from parallelz.transport.login.script import remember
-from parallelz.transport.security import write_private
 
 logger = logging.getLogger("parallelz.control.watcher")
 
@@ -117,10 +116,13 @@ class Watcher:
         configured = read_configuration(
             directory if arguments["load_profile"] else None, given=arguments["config"] or {}
         )
-        configured.setdefault("Heartbeat", {}).setdefault("timeout_s", HEARTBEAT_TIMEOUT_S)
-        # Paths in both are relative to the directory in which the login began.
-        arguments["python"] = arguments["python"] and sys.executable
-        arguments["setup"] = arguments["setup"] and f"cd\n{arguments['setup']}"
+        if arguments["host"]:
+            configured.setdefault("Heartbeat", {}).setdefault("timeout_s", HEARTBEAT_TIMEOUT_S)
+            # Paths in both are relative to the directory in which the login began. Some sites
+            # hide it from jobs.
+            setup = arguments["setup"]
+            arguments["python"] = arguments["python"] and sys.executable
+            arguments["setup"] = setup and f"cd 2>/dev/null || :\n{setup}"
         config = cluster_config(configured, arguments)
         control = LocalControl(
             config, directory, arguments["cluster_id"], self._connect, at_exit=lambda: None
@@ -219,21 +221,15 @@ class Watcher:
         """Become the watcher of the new cluster, which later logins can find."""
         control = self._control
         self._watch(log_flags=os.O_TRUNC)
-        order = Order(
-            {**self._order.arguments, "cluster_id": control.cluster_id},
-            attaches=True,
-            socket_dir=control.socket_dir,
-            takes_over=True,
-            first_count=first_count,
-        )
-        write_private(Path(control.socket_dir, ORDER_FILE), encode(order))
+        arguments = {**self._order.arguments, "cluster_id": control.cluster_id}
+        store_order(arguments, control.socket_dir, first_count)
         try:
             remember(self._order.arguments["setup"] or "")
         except OSError as error:
             logger.warning("later logins need python= and setup= again: %s", error)
 
     def _take_over(self) -> None:
-        """Succeed a watcher that was killed, and remove its socket."""
+        """Succeed the program that has started the cluster, or a watcher that was killed."""
         facts = running_facts(self._order)
         with contextlib.suppress(OSError):
             stale = Path(os.fsdecode(Path(facts.socket_dir, ADDRESS_FILE).read_bytes()))
@@ -241,7 +237,8 @@ class Watcher:
             stale.parent.rmdir()
         self._control.take_over(facts, self._order.first_count)
         self._watch()
-        logger.warning("the watcher of this cluster was killed; another one has taken over")
+        if facts.watcher is not None:
+            logger.warning("the watcher of this cluster was killed; another one has taken over")
 
     def _watch(self, log_flags: int = 0) -> None:
         control = self._control
@@ -249,8 +246,9 @@ class Watcher:
         redirect(1, 2, path=log, flags=os.O_WRONLY | os.O_CREAT | os.O_APPEND | log_flags)
         control.mark_watcher(log)
         self._publish_address()
-        self._standby.enter_context(standing_by(control.socket_dir))
-        in_thread(self._notice_abandonment)
+        self._standby.callback(dismiss, start_standby(control.socket_dir))
+        if self._order.arguments["host"]:
+            in_thread(self._notice_abandonment)
 
     def _publish_address(self) -> None:
         Path(self._control.socket_dir, ADDRESS_FILE).write_bytes(os.fsencode(self._address))

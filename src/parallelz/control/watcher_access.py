@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
+from collections.abc import Mapping
 from multiprocessing import connection
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -21,6 +23,7 @@ from parallelz.system.file_locks import locked
 from parallelz.system.privacy import is_private
 from parallelz.transport.login.calls import Reply, encode
 from parallelz.transport.login.multiplexer import in_thread
+from parallelz.transport.security import write_private
 
 ADDRESS_FILE = "watcher-address"  # in the directory of the cluster's socket
 ORDER_FILE = "watcher-order"  # beside it, for a successor
@@ -44,6 +47,18 @@ def open_watcher(encoded_order: bytes) -> bytes:
         if not running_facts(order).is_stopping:
             order = stored_order(socket_dir) or order
         return _start_watcher(order)
+
+
+def store_order(arguments: Mapping[str, Any], socket_dir: str, first_count: int | None) -> None:
+    """Tell a successor how to take over the running cluster that has these arguments."""
+    order = Order(
+        dict(arguments),
+        attaches=True,
+        socket_dir=socket_dir,
+        takes_over=True,
+        first_count=first_count,
+    )
+    write_private(Path(socket_dir, ORDER_FILE), encode(order))
 
 
 def stored_order(socket_dir: str) -> Order | None:
@@ -80,12 +95,18 @@ def ask_watcher(address: str, request: bytes) -> bytes | None:
 
 
 def running_facts(order: Order) -> cluster_file.ClusterFacts:
+    """Return the facts of the cluster that is meant, which must be running on this node."""
+    facts = facts_on_any_node(order)
+    if not facts.is_local:
+        raise on_another_node(facts.host)
+    return facts
+
+
+def facts_on_any_node(order: Order) -> cluster_file.ClusterFacts:
     """Return the facts of the cluster that is meant; raise NoCluster if it has ended."""
     directory = settings.profile_dir(order.arguments["profile"], order.arguments["profile_dir"])
     path = settings.cluster_file(directory, order.arguments["cluster_id"] or "")
     facts = cluster_file.read_if_running(path)
     if facts is None or order.socket_dir not in ("", facts.socket_dir):
         raise cluster_file.no_cluster(path)
-    if not facts.is_local:
-        raise on_another_node(facts.host)
     return facts

@@ -374,7 +374,20 @@ def read_running(path: Path) -> ClusterFacts:
 
 def no_cluster(path: Path) -> NoCluster:
     """Return the error for a cluster that is not running."""
+    if others := other_clusters(path):
+        return NoCluster(f"this cluster is not running ({path}). {others}")
     return NoCluster(f"no cluster is running here ({path}); start one with: ipclusterz start")
+
+
+def other_clusters(path: Path) -> str:
+    """Return a sentence that names the running clusters beside the one of this file, or ""."""
+    ids = set()
+    for other in set(path.parent.glob("cluster*.json")) - {path}:
+        with contextlib.suppress(ClusterError):  # `ipclusterz list` reports invalid files
+            if (facts := read_if_running(other)) is not None:
+                ids.add(facts.cluster_id)
+    choices = ", ".join(f"--cluster-id={each or repr(each)}" for each in sorted(ids))
+    return choices and f"Other clusters are running in this profile: {choices}"
 
 
 def join_launched(

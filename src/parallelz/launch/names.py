@@ -13,7 +13,7 @@ import msgspec
 from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.options.option import Option
-from parallelz.options.values import nearest, to_count, to_seconds
+from parallelz.options.values import nearest, to_count, to_count_or_0, to_seconds
 
 BATCH_SYSTEMS = {
     "slurm": "parallelz.launch.batch.slurm:Slurm",
@@ -71,8 +71,8 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     n: Annotated[
         int | None,
         Option(
-            "how many engines to start",
-            to_count,
+            "how many engines to start; may be 0 with `n_max`",
+            to_count_or_0,
             default_means="one per core, or what the launcher suggests; 1 with `n_max`",
             keyword="n",
             flags=("-n",),

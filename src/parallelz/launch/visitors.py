@@ -19,6 +19,10 @@ from parallelz.transport.zmq_client import TIMEOUT_S
 _SAVED = "parallelz.load(name, host=...) still reads the maps that had save_as"
 
 
+class OnAnotherNode(ClusterError):
+    """The cluster runs on another node, which shares its profile with this one."""
+
+
 def find_cluster(profile: str, profile_dir: str, cluster_id: str) -> ConnectionInfo:
     """Return the connection info for clients.
 
@@ -55,9 +59,18 @@ def connect_to_controller(
     return _connect(info)
 
 
-def on_another_node(node: str) -> ClusterError:
+def is_reachable(facts: cluster_file.ClusterFacts) -> bool:
+    """Return whether this node can connect to the controller of a cluster."""
+    with contextlib.suppress(ClusterError, OSError):
+        if (info := _running("", facts.profile_dir, facts.cluster_id)) is not None:
+            _connect(info).close()
+            return True
+    return False
+
+
+def on_another_node(node: str) -> OnAnotherNode:
     """Return the error for a site whose name stands for several login nodes."""
-    return ClusterError(
+    return OnAnotherNode(
         f"the cluster runs on the node {node}, but this login has led to"
         f" {socket.gethostname()}. Pass the name of {node} as host. If ssh cannot reach it"
         f" directly, give it a ProxyJump in ~/.ssh/config"

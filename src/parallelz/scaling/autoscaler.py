@@ -27,6 +27,15 @@ from parallelz.system.backoff import Backoff
 logger = logging.getLogger(__name__)
 
 POLL_PERIOD_S = 1.0
+FAILED_SETS_MAX = 3  # in a row, of launchers without the option resubmit_limit
+
+
+def check_jobs(sample: EngineSet) -> None:
+    """Raise ClusterError if it is already clear that jobs like these cannot be submitted."""
+    from parallelz.launch.batch.engines import JobEngines  # slow, and rarely needed
+
+    if isinstance(sample, JobEngines):
+        sample.check_start()
 
 
 class Autoscaler:
@@ -37,6 +46,8 @@ class Autoscaler:
 
     Parameters
     ----------
+    sample
+        A set like those that `start_engines` starts.
     connect
         Returns a new client.
     start_engines
@@ -47,6 +58,7 @@ class Autoscaler:
         self,
         demand: Demand,
         engine_sets: EngineSets,
+        sample: EngineSet,
         connect: Callable[[], Client],
         start_engines: Callable[[int], str],
     ) -> None:
@@ -56,15 +68,19 @@ class Autoscaler:
         self._connect = connect
         self._start_engines = start_engines
         # For each set that was started here, how many tasks had finished by then.
-        self._started: dict[str, int] = {}
+        # Without a first set, any that exist are those of a predecessor.
+        inherited = {} if demand.count_min else engine_sets.by_id()
+        self._started = dict.fromkeys(inherited, 0)
         # The expected number of engines once the latest have joined, and their deadline.
-        self._expected_count = demand.count_min
+        self._expected_count = demand.count_min or sum(each.n for each in inherited.values())
+        self._is_unheard = bool(inherited)  # no engine was seen since the latest start
+        self._trouble = ""  # why that is so, or why the start has failed
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
         self._backoff = Backoff()
         self._paused_until_s = -math.inf
         self._attempts = Attempts()
         self._why_given_up = ""
-        self._first_set = next(iter(engine_sets.by_id().values()), None)  # all others are alike
+        self._sample = sample
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="parallelz-scaling", daemon=True)
         self._thread.start()
@@ -83,7 +99,8 @@ class Autoscaler:
                     if overview is None:
                         continue
                     now_s = time.monotonic()
-                    self._queue.report(overview, client)
+                    self._await_engines(overview, now_s)
+                    self._queue.report(overview, client, self._trouble)
                     self._forget_ended(overview)
                     self._end_stranded_tasks(overview, client)
                     is_growing = self._is_growing(len(overview.engines), now_s)
@@ -105,10 +122,25 @@ class Autoscaler:
                 if self._is_over.wait(POLL_PERIOD_S):
                     raise
 
+    def _await_engines(self, overview: Overview, now_s: float) -> None:
+        """Find out why no engine has joined, if they have had enough time outside the queue."""
+        sets = self._engine_sets
+        if any(each.is_queued or each.is_pending for each in sets.by_id().values()):
+            self._expected_by_s = now_s + settings.START_TIMEOUT_S
+        if overview.engines:
+            self._is_unheard, self._trouble = False, ""
+        elif self._is_unheard and now_s >= self._expected_by_s and not self._trouble:
+            shortfalls = "".join(each.shortfall() for each in sets.by_id().values())
+            self._trouble = shortfalls or sets.why_waiting() or sets.why_silent()
+            if self._trouble:
+                logger.warning("! no engine has joined yet: %s", self._trouble)
+
     def _is_growing(self, count: int, now_s: float) -> bool:
         """Return whether engines that were started may still join."""
         if self._engine_sets.replaceable() and not self._engine_sets.has_running:
             return False  # the first jobs have ended
+        if self._is_unheard and self._engine_sets.has_running:
+            return True  # more jobs would only use up the allocation in the same way
         return count < self._expected_count and (
             now_s < self._expected_by_s or bool(self._engine_sets.why_waiting())
         )
@@ -131,9 +163,11 @@ class Autoscaler:
         except (ClusterError, OSError) as error:  # such as a full disk
             self._paused_until_s = now_s + self._backoff.after(now_s - self._paused_until_s)
             logger.warning("! cannot start more engines for the tasks that wait: %s", error)
+            self._trouble = str(error)
             if not count and not self._engine_sets.has_running:
                 self._count_refusal(error)
             return
+        self._is_unheard, self._trouble = not count, ""
         self._expected_count = count + change.start_count
         self._expected_by_s = now_s + settings.START_TIMEOUT_S
 
@@ -149,9 +183,15 @@ class Autoscaler:
                     self._engine_sets.stop(set_id)
 
     def _count_attempt(self, ended: EngineSet, overview: Overview, since: int) -> None:
-        from parallelz.launch.batch.engines import JobEngines  # slow, and rarely needed
+        from parallelz.launch.batch.engines import JobEngines
 
         if not isinstance(ended, JobEngines):
+            if not overview.engines:
+                self._expected_count = 0
+                if ended.poll() and finished_count(overview) == since:
+                    self._count_failure(ended.explain_end())
+                else:
+                    self._attempts = Attempts()
             return
         self._expected_count = 0
         self._attempts.note_end(
@@ -166,14 +206,25 @@ class Autoscaler:
         """Count a refused job of a cluster without engines, unless the system is down."""
         from parallelz.launch.batch.engines import JobEngines
 
-        first = self._first_set
-        if isinstance(first, JobEngines) and first.is_system_up():
+        if not isinstance(self._sample, JobEngines):
+            self._count_failure(str(refusal))
+        elif self._sample.is_system_up():
             self._attempts.note_refusal()
-            why = self._attempts.why_exhausted(first.resubmit_limit)
+            why = self._attempts.why_exhausted(self._sample.resubmit_limit)
             self._why_given_up = why and f"{why}. The last one was refused: {refusal}"
+
+    def _count_failure(self, cause: str) -> None:
+        """Count a failure of engines outside jobs, which has left the cluster without any."""
+        self._attempts.note_refusal()
+        if self._attempts.wasted_count >= FAILED_SETS_MAX:
+            self._why_given_up = (
+                f"engines have failed {FAILED_SETS_MAX} times in a row: {cause}"
+            )
 
     def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
         if not overview.balanced_count:  # later tasks get new attempts
             self._attempts.wasted_count, self._why_given_up = 0, ""
+            if not self._engine_sets.has_running:
+                self._trouble = ""
         elif self._why_given_up and not (overview.engines or self._engine_sets.has_running):
             abandon_tasks(client, self._why_given_up)

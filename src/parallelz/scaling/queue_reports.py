@@ -32,11 +32,14 @@ class QueueReporter:
             self._queued_s, self._asked_s = math.inf, -math.inf
         return now_s >= self._queued_s + launcher.QUEUE_NOTICE_S
 
-    def report(self, overview: Overview, client: Client) -> None:
-        """Send the reason while tasks have no engine, and withdraw it afterwards."""
-        before = self._why
-        if not self.is_due() or overview.engines or not overview.ready_count:
-            self._why, self._asked_s = "", -math.inf
+    def report(self, overview: Overview, client: Client, trouble: str = "") -> None:
+        """Send the reason while tasks have no engine, and withdraw it afterwards.
+
+        `trouble` is the reason if no job is queued.
+        """
+        before, is_needed = self._why, overview.ready_count and not overview.engines
+        if not (self.is_due() and is_needed):
+            self._why, self._asked_s = trouble if is_needed else "", -math.inf
         elif time.monotonic() >= self._asked_s + REFRESH_PERIOD_S:
             self._why, self._asked_s = self._sets.why_waiting(), time.monotonic()
         if self._why or before:  # each time, because a client or the controller may be new

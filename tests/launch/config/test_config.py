@@ -132,7 +132,7 @@ def test_a_command_line_counts_most_then_what_a_program_gives(tmp_path: Path) ->
         ("def f():\n  raise KeyError('x')\nf()", 2, "KeyError: 'x'"),
         ("c.Cluster.n =", 1, "SyntaxError: invalid syntax"),
         ("# c.Cluster.n\nc.Cluster.n = 'x'", 2, "expected an int, not 'x'"),
-        ("c.Cluster.n = 0", 1, "must be a whole number, 1 or more"),
+        ("c.Cluster.n_max = 0", 1, "must be a whole number, 1 or more"),
         ("\nc.Engine.labels = ['two words']", 2, "'two words' is not a label"),
         ("\nc.History.max_bytes = 'lots'", 2, "'lots' is not a size"),
         ("c.Controller.port = 70000", 1, "must be a port: 1 to 65535"),
@@ -426,7 +426,7 @@ def test_a_misspelt_argument_is_refused_with_the_right_name(
     ("name", "value", "said"),
     [
         ("n", 0, "a whole number, 1 or more, not 0"),
-        ("n", 2.5, "a whole number, 1 or more, not 2.5"),
+        ("n", 2.5, "a whole number, 0 or more, not 2.5"),
         ("engine_timeout", float("nan"), "more than 0, not nan"),
         ("engines", "slrum", "did you mean slurm?"),
         ("controller_port", 70000, "a port: 1 to 65535"),

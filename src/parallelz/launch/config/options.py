@@ -39,6 +39,11 @@ def cluster_config(configuration: Configuration, arguments: Mapping[str, Any]) -
     sections = with_arguments(configuration, arguments)
     _share_environment(sections, arguments)
     cluster = ClusterOptions(**sections.get("Cluster", {}))
+    if cluster.n == 0 and cluster.n_max is None:
+        raise ClusterError(
+            "n: must be a whole number, 1 or more, not 0. To start engines only while tasks"
+            " wait, also give n_max (--n-max)"
+        )
     section = {**sections.get("Engine", {})}
     section.pop("n", None)  # only `ipenginez` uses it
     engine = EngineOptions(**section, stop_grace_s=cluster.stop_grace_s)
@@ -72,7 +77,9 @@ def _share_environment(sections: Configuration, arguments: Mapping[str, Any]) ->
 
 
 def advice_on_keyword(name: str) -> str:
-    """Return where an unknown keyword of `Cluster` belongs, if launchers have it; or ""."""
+    """Return where an unknown keyword of `Cluster` belongs, if that is known; or ""."""
+    if name in ("initializer", "initargs"):
+        return "to set up every engine, call rc.add_initializer(function, *args) of its client"
     sections = launcher_sections().values()
     owners = {launcher for launcher, struct in sections if name in struct.__struct_fields__}
     if not owners:
