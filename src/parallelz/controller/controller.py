@@ -71,6 +71,7 @@ from parallelz.protocol.roles import (
     FromRecorder,
     FromSupervisor,
 )
+from parallelz.system.clocks import awake_s
 from parallelz.system.parenthood import is_orphan
 from parallelz.transport.host_router import HostRouter, MessageRouter, open_router
 from parallelz.transport.security import ClusterSecrets
@@ -133,7 +134,7 @@ class Controller:
         parent_pid: int | None = None,
         *,
         router: MessageRouter | None = None,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = awake_s,
         judge_peer: Callable[[PeerInfo, str], Verdict] = judge,
         controller_id: str = "",
         scheduler: Scheduler | None = None,

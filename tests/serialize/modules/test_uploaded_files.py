@@ -41,9 +41,9 @@ def test_hosts_that_share_temporary_files_keep_their_uploads_apart(
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setattr(uploaded_files, "mount_of", lambda _: Mount("nfs4"))
-    monkeypatch.setattr("platform.node", lambda: "node1")
+    monkeypatch.setattr("socket.gethostname", lambda: "node1")
     directory = uploaded_files.hold("one", lambda _: None)
-    monkeypatch.setattr("platform.node", lambda: "node2")
+    monkeypatch.setattr("socket.gethostname", lambda: "node2")
     uploaded_files.hold("two", lambda _: None)
     uploaded_files.release()  # sees no lock of node1
     assert {*tmp_path.glob("*/*")} - {directory.with_suffix(".lock")} == {directory}

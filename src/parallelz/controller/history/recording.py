@@ -65,6 +65,7 @@ from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.interface import DEFINITIONS_BYTES_MAX
 from parallelz.store.record import RecordItem, Unencoded, message_for
 from parallelz.store.rows import TASK_BYTES
+from parallelz.system.clocks import awake_s
 
 logger = logging.getLogger(__name__)
 
@@ -145,7 +146,7 @@ class Recording:
         limits: ControllerLimits = USUAL_LIMITS,
         bytes_max: int | None = None,
         argument_files: ArgumentFiles | None = None,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = awake_s,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._limits = limits

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-import platform
 import shutil
+import socket
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -85,7 +85,7 @@ def _root() -> Path:
         return _cluster_dir / "files"
     root = Path(tempfile.gettempdir(), f"parallelz-files-{privacy.user_tag()}")
     if mount_of(root).is_network:  # other hosts would not see the locks on directories
-        return root.with_name(f"{root.name}-{platform.node()}")
+        return root.with_name(f"{root.name}-{socket.gethostname()}")
     return root
 
 
