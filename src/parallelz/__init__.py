@@ -4,6 +4,8 @@
 
     import parallelz
 
+    parallelz.map(pow, range(10), range(10))
+
     with parallelz.Cluster(n=4) as rc:
         rc[:].push({"a": 2})
         rc[:].apply_sync(lambda x: a * x, 21)
@@ -80,6 +82,7 @@ _HOMES = {
     "dependent": "parallelz.serialize.conditions",
     "interactive": "parallelz.serialize.conditions",
     "load": "parallelz.client.saved.reading",
+    "map": "parallelz.pool.one_call",
     "parallel": "parallelz.client.views.remote",
     "plot_dag": "parallelz.client.interop.dag",
     "publish_data": "parallelz.engine.runtime.output",
@@ -96,7 +99,8 @@ _HOMES = {
 }
 """The module of each name that is imported on first use."""
 
-__all__ = [*_HOMES, "version_info"]
+# `from parallelz import *` must not hide Python's own `map`.
+__all__ = [*(name for name in _HOMES if name != "map"), "version_info"]
 
 
 def __getattr__(name: str) -> object:
@@ -116,7 +120,7 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *_HOMES})
 
 
 def load_ipython_extension(shell: object) -> None:

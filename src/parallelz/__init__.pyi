@@ -45,6 +45,7 @@ from parallelz.errors import (
 )
 from parallelz.pool import Pool
 from parallelz.pool.executor import ProcessPoolExecutor
+from parallelz.pool.one_call import map as map
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle

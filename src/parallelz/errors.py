@@ -39,7 +39,7 @@ import sys
 import types
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from traceback import TracebackException, walk_tb
+from traceback import FrameSummary, TracebackException, walk_tb
 from typing import Any, ClassVar, NamedTuple, NoReturn, Self, TypeVar, cast
 
 from parallelz.ipython_shell import with_names_of_cells
@@ -647,12 +647,16 @@ def has_our_frames(trace: types.TracebackType | None) -> bool:
     return any(frame.f_code.co_filename.startswith(PACKAGE_DIR) for frame, _ in walk_tb(trace))
 
 
-def _leave_out_ours(report: TracebackException) -> None:
-    """Remove frames that are not the user's, unless there are no others."""
+def users_frames(frames: Sequence[FrameSummary]) -> list[FrameSummary]:
+    """Return the frames that belong neither to parallelz nor to IPython."""
     packages = (sys.modules.get(name) for name in (__package__, "IPython"))
     skipped = tuple(str(Path(p.__file__ or "").parent) + os.sep for p in packages if p)
-    stack = [frame for frame in report.stack if not frame.filename.startswith(skipped)]
-    if stack:
+    return [frame for frame in frames if not frame.filename.startswith(skipped)]
+
+
+def _leave_out_ours(report: TracebackException) -> None:
+    """Remove frames that are not the user's, unless there are no others."""
+    if stack := users_frames(report.stack):
         report.stack[:] = stack
     for other in (report.__cause__, report.__context__):
         if other is not None:

@@ -186,11 +186,11 @@ def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> N
     until_s = deadline_of(timeout_s)
     from parallelz.client.results.progress import Bar  # may take longer than the timeout
 
-    with Bar(n, "engine") as bar:
-        bar.update(min(len(connection.ledger.engines), n))
-        while bar.n < n and (left_s := time_left(until_s)) != 0:
-            _has_count(connection, int(bar.n) + 1, left_s)
-            bar.update(min(len(connection.ledger.engines), n) - bar.n)
+    with Bar(n, "engine", done=min(len(connection.ledger.engines), n)) as bar:
+        while bar.done < n and (left_s := time_left(until_s)) != 0:
+            _has_count(connection, bar.done + 1, left_s)
+            bar.done = min(len(connection.ledger.engines), n)
+            bar.show()
 
 
 def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -> Future[None]:

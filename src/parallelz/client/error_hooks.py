@@ -1,4 +1,4 @@
-"""Adds hints to uncaught errors while a client is open.
+"""Shows uncaught errors of tasks briefly, and adds hints to others, while a client is open.
 
 Arrays that came from an engine are read-only; numpy's error cannot say why.
 """
@@ -9,16 +9,19 @@ import contextlib
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
+from parallelz.client.results.error_text import error_text
 from parallelz.client.wire.closing import exit_handler
+from parallelz.errors import ParallelzError, RemoteError, rendered_traceback
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
 from parallelz.serialize.modules import user_modules
+from parallelz.system import streams
 
 
 def give_hints() -> None:
-    """Install the hooks until the last client is closed. Further calls do nothing."""
+    """Install the hooks until the last client is closed, or until they have shown an error."""
     exit_handler.after_last_client.add(_remove_hooks)
     if getattr(sys.excepthook, "func", None) is not _hint_first:
         sys.excepthook = partial(_hint_first, sys.excepthook)
@@ -32,12 +35,14 @@ def give_hints() -> None:
 
 
 def _remove_hooks() -> None:
-    hook = sys.excepthook
-    if isinstance(hook, partial) and hook.func is _hint_first:
-        sys.excepthook = hook.args[0]
-    if (error := sys.exception()) is None:
+    hook, error = sys.excepthook, sys.exception()
+    # An error may end a ``with`` block. The hooks then stay until they have shown it.
+    is_ours = isinstance(hook, partial) and hook.func is _hint_first
+    if is_ours and not isinstance(error, ParallelzError):
+        sys.excepthook = cast("partial[object]", hook).args[0]
+    if error is None:
         _leave_shell()
-    else:  # it ends a ``with`` block; a shell keeps its hooks until it has shown the error
+    else:
         add_read_only_hint(error)
 
 
@@ -53,9 +58,16 @@ def _leave_shell() -> None:
 def _hint_first(
     then: Callable[..., object], kind: type, error: BaseException, trace: object
 ) -> None:
-    """Add the hint, then call the previous hook."""
+    """Add the hint. Show an error of ours, unless the program has a hook of its own."""
     add_read_only_hint(error)
-    then(kind, error, trace)
+    # Ubuntu installs apport's hook in every program.
+    is_default = then is sys.__excepthook__ or "apport" in str(getattr(then, "__module__", ""))
+    if is_default and isinstance(error, RemoteError):
+        streams.write("stderr", f"{error_text(error)}\n")
+    elif is_default and isinstance(error, ParallelzError):
+        streams.write("stderr", "\n".join([*rendered_traceback(error), ""]))
+    else:
+        then(kind, error, trace)
 
 
 def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython

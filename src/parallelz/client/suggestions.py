@@ -72,6 +72,10 @@ OF_CLUSTERS = {
 }
 
 
+_INTERNAL_NAMES = {"barrier", "connection", "map_parts", "marked", "spin", "track"}
+"""Released names that serve parallelz itself or old programs."""
+
+
 class _Missing(NamedTuple):
     """An attribute that does not exist, and whose error says what to use instead."""
 
@@ -99,6 +103,7 @@ def explaining(advice: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
 
 
 def _real_names(self: object) -> list[str]:
-    """Return the attributes without the missing ones, so that Tab does not offer those."""
+    """Return the attributes for Tab: neither the missing ones, nor those for our own use."""
     declared = {k: v for base in type(self).__mro__[::-1] for k, v in vars(base).items()}
-    return [name for name in object.__dir__(self) if type(declared.get(name)) is not _Missing]
+    names = {*object.__dir__(self)} - _INTERNAL_NAMES
+    return [name for name in names if type(declared.get(name)) is not _Missing]

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TextIO
 
 from parallelz.engine.crash_log.log import CrashLog
+from parallelz.engine.isolation import inheriting
 from parallelz.engine.options import EngineOptions, check_engine_count, restart_with_hash_seed
 from parallelz.engine.runtime import hints
 from parallelz.engine.runtime.startup import initial_names
@@ -132,7 +133,9 @@ def main(argv: Sequence[str] | None = None, log: TextIO | None = None) -> int:
     options = from_arguments(args.options, EngineOptions)
     if options.keeps_streams:  # the log lasts as long as the process
         log = open(args.log_file, "a", encoding="utf-8", opener=open_fd)  # noqa: SIM115
-    args.log_dir, args.captures = (None, False) if log else (args.log_dir, True)
+    program = inheriting.program
+    args.captures = not log or (program is not None and program.is_captured)
+    args.log_dir = None if log else args.log_dir
     if args.log_dir is not None:
         treat_stderr_as_log()
     _log_own_events(log)

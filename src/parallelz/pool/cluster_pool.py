@@ -26,6 +26,7 @@ from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool.forks import Forks, may_fork, share_streams
 from parallelz.protocol.safe_strings import counted
+from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
@@ -77,14 +78,11 @@ class Pool(ViewPool):
         options = _cluster_options(processes, maxtasksperchild, cluster_options or {})
         initargs = tuple(initargs)
         with ExitStack() as started:
-            cluster, heritage = _new_cluster(options, started), None
-            if may_fork(cluster, context):
-                if initializer is not None:  # as one object, which workers inherit
-                    initializer, initargs = partial(initializer, *initargs), ()
-                heritage = Forks(cluster, [initializer]).heritage
+            cluster = _new_cluster(options, started)
+            bound = None if initializer is None else partial(initializer, *initargs)
+            if (heritage := self._prepare_workers(cluster, context, bound)) is not None:
                 started.callback(heritage.close)
-            else:
-                share_streams(cluster)
+                initializer, initargs = bound, ()  # as one object, which workers inherit
             client, self._size = _start(cluster, options, started)
             connection, release = client.connection, ExitStack()
             connection.definitions.heritage = heritage
@@ -100,6 +98,15 @@ class Pool(ViewPool):
         atexit.register(at_exit)
         release.callback(atexit.unregister, at_exit)
         release.callback(_finish, self._jobs)
+
+    def _prepare_workers(
+        self, cluster: Cluster, context: object, initializer: object
+    ) -> Heritage | None:
+        """Choose how the workers start; return what they inherit if they are forks."""
+        if may_fork(cluster, context):
+            return Forks(cluster, [initializer]).heritage
+        share_streams(cluster)
+        return None
 
     @property
     def size(self) -> int:

@@ -42,8 +42,8 @@ _CONTROLLER = "parallelz.cli.ipcontrollerz"
 _SUPERVISOR = "parallelz.engine.process"
 
 
-def may_fork(cluster: Cluster, context: object) -> bool:
-    """Return whether to fork the workers; warn a script that would expect that in vain."""
+def may_fork(cluster: Cluster, context: object, *, is_expected: bool = True) -> bool:
+    """Return whether to fork the workers; warn a script that expects that in vain."""
     if not isinstance(cluster._control, LocalControl):
         return False
     config = cluster._control.config
@@ -61,7 +61,8 @@ def may_fork(cluster: Cluster, context: object) -> bool:
         why = f"{library} runs threads already, and would hang there. Create the pool earlier"
     else:
         return True
-    _warn_once(why)
+    if is_expected:
+        _warn_once(why)
     return False
 
 

@@ -340,6 +340,7 @@ class ErrorInfo(MessagePart, frozen=True):
     evalue: str
     traceback: str = ""
     item: int = -1  # index of the failed item in a chunk; -1: no chunk
+    arguments: str = ""  # a short repr of those of the failed call or item
 
 
 class TaskFinished(Message, frozen=True):

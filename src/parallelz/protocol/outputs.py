@@ -38,3 +38,4 @@ class Outputs(msgspec.Struct, frozen=True, array_like=True, gc=False):
     warning: str = ""  # for the user, whom a client tells once
     records: list[dict[str, Any]] = []  # for the program's log; see `system.log_relay`
     killed_bytes: int = 0  # the size of a program that the kernel has killed for lack of memory
+    failed_count: int = 0  # items of a chunk whose exceptions are among its results

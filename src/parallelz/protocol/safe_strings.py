@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import numbers
 import re
+import reprlib
+from collections.abc import Sequence
 
 TEXT_LENGTH_MAX = 100_000
 """Longest message or traceback in characters; the middle of a longer one is cut."""
 
 _BRIEF_LENGTH_MAX = 60
+_ARGUMENT_LENGTH_MAX = 100
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 _VARYING = re.compile(r"0x[0-9a-fA-F]+|\b[0-9a-f]{16}-\d+|\d+(?:\.\d+)?(?:[eE][-+]?\d+)?")
 
@@ -41,6 +44,43 @@ def brief_repr(value: object) -> str:
     """Return a repr that fits on one line."""
     text = repr_of(value)
     return text if len(text) <= _BRIEF_LENGTH_MAX else f"{text[:_BRIEF_LENGTH_MAX]}..."
+
+
+class _ShortRepr(reprlib.Repr):
+    """Keeps both ends of a long text, because paths and URLs differ at their ends."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.maxstring = self.maxother = _ARGUMENT_LENGTH_MAX
+        self.maxlevel = 3
+
+    def repr_bytes(self, value: bytes, level: int) -> str:
+        return self.repr_instance(value[: 2 * _ARGUMENT_LENGTH_MAX], level)
+
+    def repr_instance(self, value: object, level: int) -> str:
+        text = repr_of(value)
+        if "\n" in text:  # a table or an array
+            shape = getattr(value, "shape", None)
+            return f"<{type(value).__name__}{f' {shape}' if type(shape) is tuple else ''}>"
+        return _without_middle(text, _ARGUMENT_LENGTH_MAX)
+
+
+def arguments_text(arguments: Sequence[object]) -> str:
+    """Return a short line by which a user can recognise the arguments of a call.
+
+    >>> arguments_text(["north.csv", [*range(100)]])
+    "'north.csv', [0, 1, 2, 3, 4, 5, ...]"
+    """
+    try:
+        text = ", ".join(map(_ShortRepr().repr, arguments))
+    except Exception:  # noqa: BLE001 - the user's objects may fail in any way
+        return ""
+    return printable(_without_middle(text, 3 * _ARGUMENT_LENGTH_MAX))
+
+
+def _without_middle(text: str, length_max: int) -> str:
+    half = length_max // 2
+    return text if len(text) <= length_max else f"{text[:half]}...{text[-half:]}"
 
 
 def sendable_text(text: str) -> str:

@@ -7,6 +7,7 @@ those that arrive read-only.
 from __future__ import annotations
 
 import operator
+from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
@@ -17,7 +18,23 @@ from parallelz.serialize.reducers.shared import Detached
 WRITABLE = "<writable>"
 """A key among the keyword arguments of a call that wants writable arrays."""
 
+is_for_all_calls = False
+"""On an engine: whether calls get writable arrays without that key."""
+
 _CONTAINERS = frozenset([list, tuple, dict])
+
+
+def want_for_all_calls() -> None:
+    """Give all later calls on this engine writable arrays."""
+    global is_for_all_calls
+    is_for_all_calls = True
+
+
+def call_with_writable(
+    function: Callable[..., object], /, *args: object, **kwargs: object
+) -> object:
+    """Call a function with writable arrays in place of the positional ones."""
+    return function(*writable_arguments(args), **kwargs)
 
 
 def wanting_writable(call: Call) -> Call:

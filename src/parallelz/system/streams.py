@@ -10,6 +10,7 @@ import contextlib
 import io
 import os
 import select
+import shutil
 import sys
 from pathlib import Path
 from typing import Any, TextIO
@@ -30,9 +31,21 @@ def write(kind: str, text: str) -> None:
         getattr(stream, "flush", bool)()
 
 
-def is_terminal() -> bool:
-    """Return whether stderr is a terminal."""
-    return bool(getattr(sys.stderr, "isatty", bool)())
+def is_terminal(kind: str = "stderr") -> bool:
+    """Return whether "stderr" or "stdout" is a terminal."""
+    stream = sys.stderr if kind == "stderr" else sys.stdout
+    try:
+        return bool(getattr(stream, "isatty", bool)())
+    except ValueError:  # it is closed
+        return False
+
+
+def terminal_size() -> os.terminal_size:
+    """Return the size of the terminal of stderr, also if stdout leads to a file."""
+    with contextlib.suppress(AttributeError, OSError, ValueError):
+        if all(size := os.get_terminal_size(sys.stderr.fileno())):
+            return size
+    return shutil.get_terminal_size()
 
 
 def are_original() -> bool:

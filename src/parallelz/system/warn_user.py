@@ -10,6 +10,7 @@ from types import FrameType
 import cloudpickle
 
 from parallelz.errors import PACKAGE_DIR
+from parallelz.system import footer
 from parallelz.warning_categories import ParallelzWarning
 
 _OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent))
@@ -22,4 +23,5 @@ def warn_user(text: str, category: type[ParallelzWarning] = ParallelzWarning) ->
     while frame is not None and frame.f_code.co_filename.startswith(_OURS):
         frame = frame.f_back
         level += 1
-    warnings.warn(text, category, stacklevel=level)
+    with footer.hidden():
+        warnings.warn(text, category, stacklevel=level)

@@ -13,7 +13,8 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
-from parallelz.client.results.progress import Bar, Estimate
+from parallelz.client.results.estimate import Estimate
+from parallelz.client.results.progress import Bar
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId
@@ -42,16 +43,11 @@ def test_bar_counts_down_while_no_task_ends(monkeypatch: pytest.MonkeyPatch) -> 
 
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
-    with Bar(3, "task", is_estimated=True) as bar:
-        bar.mininterval = 0  # type: ignore[attr-defined]
-        bar.update(1)
+    with Bar(3, "task", done=1) as bar:
         for bar.left_s in (61, 60):
-            bar.update(0)
-    assert re.findall(r"1/3 \[00:00<([0-9:?]+),", terminal.getvalue())[:3] == [
-        "?",
-        "01:01",
-        "01:00",
-    ]
+            bar.show()
+    lefts = re.findall(r"1/3 \[00:0\d<([0-9:?]+),", terminal.getvalue())
+    assert lefts[:3] == ["?", "01:01", "01:00"]
 
 
 def test_what_is_left_runs_on_all_engines_at_once(rc: Client) -> None:

@@ -92,16 +92,30 @@ def test_a_script_shows_the_call_and_once_what_happened_on_the_engine(
 ) -> None:
     script.write_text(f"{SCRIPT}\n{ONE}\n")
     shown = run(script, profile_dir, cwd=script.parent)
-    assert counts(shown, ONE, "# the culprit", "Traceback on the engine:") == [1, 1, 1]
-    engine = shown.partition("Traceback on the engine:\n")[2].splitlines()
-    assert engine[:3] == [
+    assert counts(shown, ONE, "# the culprit", "ValueError: 3 is odd") == [1, 1, 1]
+    assert shown.partition("half failed on engine 0:\n")[2].splitlines() == [
         "Traceback (most recent call last):",
         f'  File "{script}", line {CULPRIT_LINE}, in half',
         '    raise ValueError(f"{x} is odd")  # the culprit',
+        *["    " + "^" * 31] * ("^^^" in shown.partition("the culprit")[2]),
+        "ValueError: 3 is odd",
     ]
-    assert engine[-1] == "ValueError: 3 is odd"
-    assert "parallelz.errors.RemoteError: [0:half] ValueError: 3 is odd\n" in shown
     assert "outcomes.py" not in shown
+
+
+def test_an_error_that_ends_a_block_is_shown_in_the_same_way(
+    script: Path, profile_dir: Path
+) -> None:
+    script.write_text(f"{SCRIPT}\nwith rc:\n    rc.view().map_sync(lambda _: oops, range(50))")
+    shown = run(script, profile_dir, cwd=script.parent)
+    assert counts(shown, "'oops' is not defined", "return_exceptions=True") == [1, 1]
+    assert len(shown.splitlines()) < 25
+
+
+def test_a_programs_own_hook_gets_the_error(script: Path, profile_dir: Path) -> None:
+    hook = "import sys\nsys.excepthook = lambda kind, error, _: print('mine:', error)\n"
+    script.write_text(f"{hook}{SCRIPT}\n{ONE}\n")
+    assert run(script, profile_dir, cwd=script.parent).startswith("mine: [0:half] ValueError")
 
 
 def test_a_script_shows_several_errors_and_what_is_the_same_in_all_once(
@@ -110,9 +124,8 @@ def test_a_script_shows_several_errors_and_what_is_the_same_in_all_once(
     script.write_text(f"{SCRIPT}\n{ALL}\n")
     shown = run(script, profile_dir, cwd=script.parent)
     assert "CompositeError: 2 of 2 calls of half failed\n" in shown
-    assert counts(shown, "# the culprit") == [1]
-    # In the list of all failures, and each as a member of the group.
-    assert counts(shown, "[0:half] ValueError", "[1:half] ValueError") == [2, 2]
+    assert counts(shown, "# the culprit", "ValueError: 3 is odd") == [1, 1]
+    assert "half failed on engines 0 to 1:" in shown
 
 
 def test_a_script_shows_each_traceback_of_a_chain_once(script: Path, profile_dir: Path) -> None:
@@ -124,7 +137,7 @@ def test_a_script_shows_each_traceback_of_a_chain_once(script: Path, profile_dir
 
 def test_code_given_by_the_command_line_fails_readably(profile_dir: Path) -> None:
     shown = run("-c", f"{SCRIPT}\n{ONE}\n", profile_dir, cwd=profile_dir)
-    assert counts(shown, "Traceback on the engine:", "ValueError: 3 is odd") == [1, 2]
+    assert counts(shown, "half failed on engine 0:", "ValueError: 3 is odd") == [1, 1]
     assert shown.endswith("ValueError: 3 is odd\n")
 
 

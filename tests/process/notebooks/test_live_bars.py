@@ -64,7 +64,7 @@ def test_a_bar_that_arrives_before_a_call_prepares_for_bars_is_shown(
     program, go = tmp_path / "program.py", tmp_path / "go"
     start, _ = PROGRAM.split("print(rc")
     program.write_text(
-        f"{start}parallelz.client.results.output.live_bars.SHORT_CALL_S = 2.0\n"
+        f"{start}parallelz.client.results.call_display.SHORT_CALL_S = 2.0\n"
         "print(rc.load_balanced_view().apply_sync(train, 'only'))"
     )
     with Terminal([sys.executable, str(program), str(cluster_profile_dir), str(go)]) as shown:

@@ -319,10 +319,20 @@ def test_a_failed_map_shows_items_and_the_users_line_once(notebook: Notebook) ->
 
 
 def test_the_bar_of_a_map_with_failures_ends_red(notebook: Notebook) -> None:
-    for items, style in (("12", "success"), ("1x", "danger")):
-        notebook.widgets.clear()
+    for items, is_red in (("12", False), ("1x", True)):
         notebook.run(f"rc.load_balanced_view().map_async(int, {items!r}).wait_interactive()")
-        assert {state.get("bar_style") for state in notebook.widgets.values()} == {None, style}
+        html = notebook.displays[-1]["text/html"]
+        assert '<progress value="2" max="2"' in html
+        assert ("accent-color" in html) == is_red
+
+
+def test_a_map_in_one_call_shows_its_bar_its_output_and_its_error(notebook: Notebook) -> None:
+    cell = "import parallelz\ndef root(x):\n    print('at', x)\n    return 1 / x\n"
+    shown, reply = notebook.run(cell + "parallelz.map(root, [1, 0], n=1)")
+    assert "at 1\nat 0\n" in shown
+    assert "1 failure" in notebook.displays[-1]["text/html"]
+    assert len(shown) == 2  # and no warning
+    assert "Arguments of item 1: 0" in "".join(reply["traceback"])
 
 
 def test_tab_completes_the_names_of_engines_after_an_index(

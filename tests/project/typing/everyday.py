@@ -107,6 +107,21 @@ def use_balanced(lv: LoadBalancedView) -> None:
     print(items, lv.history, lv.outstanding)
 
 
+async def fetch(url: str) -> bytes:
+    return url.encode()
+
+
+def know_results(lv: LoadBalancedView) -> None:
+    assert_type(parallelz.map(add, [1], seed=1, cache=True), list[int])
+    assert_type(parallelz.map(fetch, ["a"], chunksize=100), list[bytes])
+    assert_type(parallelz.map(add, [1], return_exceptions=True), list[Any])
+    assert_type(lv.map_sync(add, [1], progress=True), list[int])
+    assert_type(lv.map_async(add, [1]).get(), list[int])
+    assert_type(next(iter(lv.map_async(fetch, ["a"]))), bytes)
+    assert_type(lv.apply_async(add, 1).get(), int)
+    assert_type(lv.apply_sync(fetch, "a"), bytes)
+
+
 def use_results(ar: AsyncResult) -> None:
     value: int = ar.get(timeout=1.5)
     same: int = ar.result()

@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Any
 
 from parallelz.client.results.output.display import KINDS, HeadedWriter
-from parallelz.client.results.output.live_bars import NotebookLines, live_lines
+from parallelz.client.results.output.live_lines import NotebookLines, live_lines
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.ids import ranges
 

@@ -23,7 +23,7 @@ from parallelz.client.maps.partition import (
 )
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.failure_table import failed_items, note_on
+from parallelz.client.results.failure_table import failed_items, notes_on
 from parallelz.client.results.held import (
     IN_CHUNKS,
     buffer_bytes,
@@ -417,7 +417,8 @@ class LazyMapIterator(ResultIterator):
             return
         first, count = group.first_item + sum(group.lengths[:place]), group.lengths[place]
         answer = group.submission.answers[place]
-        items.error.add_note(note_on(failed_items(answer, first, count)))
+        for note in notes_on(failed_items(answer, first, count), answer):
+            items.error.add_note(note)
         if not self._returns_exceptions:
             raise items.error
         self._items = [items.error] * count

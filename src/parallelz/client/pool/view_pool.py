@@ -11,6 +11,7 @@ from itertools import chain
 from pickle import PickleError
 from typing import Any, NamedTuple, NoReturn, Self, SupportsIndex, TypeVar
 
+from parallelz.client.error_hooks import give_hints
 from parallelz.client.initializers import (
     check_initializer,
     initialize_pool,
@@ -30,7 +31,7 @@ from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.closing import exit_handler
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import SerializationError
+from parallelz.errors import ParallelzError, SerializationError
 from parallelz.lint.linter import watching_variables
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.lazy_input.undo_log import list_as_read
@@ -317,6 +318,8 @@ class ViewPool:
     def __exit__(self, *exc_info: object) -> None:
         """Call `terminate`."""
         self.terminate()
+        if isinstance(exc_info[1], ParallelzError):
+            give_hints()  # the thread that has closed the client did not know of this error
 
     def _check_running(self) -> None:
         if self._jobs.is_closed:

@@ -13,18 +13,18 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Self, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
 
+from parallelz.client.results.call_display import PERIOD_S, CallDisplay, News, ends_quietly
 from parallelz.client.results.debugger import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
 from parallelz.client.results.failure_table import (
     Summary,
     failure_rows,
     function_names,
-    note_on,
+    notes_on,
 )
 from parallelz.client.results.held import (
     JOINED_HERE,
@@ -46,8 +46,6 @@ from parallelz.client.results.outcomes import (
     outcome_of,
 )
 from parallelz.client.results.output.display import GroupBy, show_outputs
-from parallelz.client.results.output.echo import echo_outputs
-from parallelz.client.results.output.live_bars import ends_quietly, live_bars
 from parallelz.client.results.output.streaming import OutputStream
 from parallelz.client.results.slice_values import SliceValues, pick
 from parallelz.client.results.task_group import (
@@ -89,7 +87,6 @@ from parallelz.errors import (
 )
 from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
-from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.messages import AbortTasks
 from parallelz.protocol.states import state_of
 from parallelz.serialize.inputs import How
@@ -99,6 +96,13 @@ __tracebackhide__ = is_parallelz_error
 ResultValue = Any
 """The return value of a user's function, or a list of them; the type is unknown here."""
 
+if TYPE_CHECKING:  # `typing` has defaults since Python 3.13
+    import typing_extensions
+
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    R = TypeVar("R")
+
 Shown = Any
 """The output of one task, or a list with an entry for each of several tasks."""
 
@@ -107,10 +111,19 @@ PICKLE_WAIT_S = 5.0  # for the controller to confirm the tasks of a result that 
 _UNREAD = object()
 
 _PARTS_OF_A_FUTURE = ("_condition", "_state", "_waiters")
+_INTERNAL_NAMES = {  # which Tab does not offer
+    "as_arguments",
+    "cancel_soon",
+    "get_or_cancel",
+    "is_worth_splitting",
+    "set_exception",
+    "set_result",
+    "set_running_or_notify_cancel",
+}
 _becoming_future = threading.Lock()
 
 
-class AsyncResult(Future[Any]):
+class AsyncResult(Future[R]):
     """The result of a call that may still be running.
 
     Views return it. For a call on one engine its value is what the function returned; for a
@@ -129,6 +142,9 @@ class AsyncResult(Future[Any]):
         "_submission",
         "_values",
     )
+
+    _news: News | None = None  # what `wait_interactive` has shown
+    _display: tuple[int, CallDisplay] | None = None  # with the thread that updates it
 
     def __init__(
         self,
@@ -274,6 +290,8 @@ class AsyncResult(Future[Any]):
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
         """Wait until `is_done` returns True; return whether it did in time."""
         try:
+            if self._display is not None and self._display[0] == threading.get_ident():
+                return self._display[1].wait(is_done, timeout_s)
             if timeout_s is None:
                 return wait_or_debug(self._connection, is_done)
             return self._connection.wait(is_done, timeout_s)
@@ -292,9 +310,9 @@ class AsyncResult(Future[Any]):
         """Wait as `wait` does, and show a progress bar.
 
         The bar counts failures, too. Its rate is that of the tasks that end while it is shown.
-        The time that is left comes from measured durations of tasks with the same function, and
-        from the number of engines. It is unknown until such a task has ended.
-        In notebooks, the progress bars of the tasks themselves appear below it.
+        The time that is left is unknown until a task with the same function has ended. If the
+        tasks cannot start, the bar says why. What they print appears as it arrives, and so
+        does the first failure.
 
         Parameters
         ----------
@@ -303,20 +321,20 @@ class AsyncResult(Future[Any]):
         return_when
             As in `wait`.
         """
-        from parallelz.client.results.progress import Bar, Estimate, follow
+        limit_s, period_s = limit_of(timeout), limit_of(interval) or PERIOD_S
+        self._news = news = self._news or News(self)  # a later wait repeats no output
+        with self._showing(CallDisplay(self, news, has_bar=True, period_s=period_s)):
+            self._wait_for_first(return_when, limit_s)
 
-        limit_s = limit_of(timeout)
-        wait_briefly = partial(self._wait_for_first, return_when, limit_of(interval))
-        estimate = Estimate(self._connection, self._places, self._chunk_lengths)
-        with (
-            contextlib.closing(estimate),
-            Bar(len(self), "task", self._names(), done=self.progress, is_estimated=True) as bar,
-            self._bars_of_tasks() if is_notebook() else contextlib.nullcontext(),
-        ):
-            follow(bar, estimate, wait_briefly, self._summary, lambda: self.progress, limit_s)
-
-    def _bars_of_tasks(self) -> AbstractContextManager[object]:
-        return live_bars(self._submissions, has_headings=not self._is_single)
+    @contextlib.contextmanager
+    def _showing(self, display: CallDisplay) -> Iterator[None]:
+        """Update a display during all waits of this thread in a block."""
+        self._display = threading.get_ident(), display
+        try:
+            with display.shown():
+                yield
+        finally:
+            self._display = None
 
     def successful(self) -> bool:
         """Return whether every task has a result.
@@ -337,6 +355,24 @@ class AsyncResult(Future[Any]):
         return sum(has_failed(place) for _, place in self._notable_places())
 
     # -- the value -------------------------------------------------------------------------
+
+    @overload
+    def get(
+        self,
+        timeout: float | None = None,
+        *,
+        return_exceptions: Literal[False] = False,
+        return_when: ReturnWhen | None = None,
+    ) -> R: ...
+
+    @overload
+    def get(
+        self,
+        timeout: float | None = None,
+        *,
+        return_exceptions: bool,
+        return_when: ReturnWhen | None = None,
+    ) -> ResultValue: ...
 
     def get(  # noqa: C901 - a further call would slow down every round trip
         self,
@@ -422,9 +458,23 @@ class AsyncResult(Future[Any]):
         shows_output
             Whether to write the output of the tasks to `sys.stdout` and `sys.stderr`.
         """
+        return self._get_or_cancel(return_exceptions=return_exceptions, is_shown=shows_output)
+
+    def _get_or_cancel(
+        self,
+        *,
+        return_exceptions: bool = False,
+        is_shown: bool = True,
+        display: CallDisplay | None = None,
+    ) -> ResultValue:
         try:
-            shows_output = shows_output and not ends_quietly(self._connection, self._submission)
-            with self._bars_of_tasks() if shows_output else contextlib.nullcontext():
+            if display is None:
+                if not is_shown or ends_quietly(self._connection, self._submission):
+                    return self.get(return_exceptions=return_exceptions)
+                news = News(self)
+                news.is_failure_shown = return_exceptions or self._is_failure_expected
+                display = CallDisplay(self, news)
+            with self._showing(display):
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
             # This result keeps the error, and the traceback of the error keeps this result.
@@ -437,16 +487,13 @@ class AsyncResult(Future[Any]):
             elif not isinstance(error, ParallelzError):
                 raise
             raise error.with_traceback(None)  # noqa: B904 - it is the same
-        finally:
-            if shows_output:
-                echo_outputs(self._submissions(), has_headings=not self._is_single)
 
-    def result(self, timeout: float | None = None) -> ResultValue:
+    def result(self, timeout: float | None = None) -> R:
         """Wait for the result and return it, as `get` does."""
         return self.get(timeout)
 
     @property
-    def r(self) -> ResultValue:
+    def r(self) -> R:
         """The result: short for ``get()``."""
         return self.get()
 
@@ -516,7 +563,9 @@ class AsyncResult(Future[Any]):
                 value = outcome_of(ledger, *self._places[number])
             if type(value) is Failed and (items := self._failed_items(number)) is not None:
                 value.items = items
-                value.error.add_note(note_on(items))
+                submission, index = self._places[number]
+                for note in notes_on(items, submission.answers[index]):
+                    value.error.add_note(note)
             value = self._values.setdefault(number, value)
         return value
 
@@ -589,7 +638,7 @@ class AsyncResult(Future[Any]):
         pump = self._connection.pump if or_at_end else None
         return CallWhenDone(self._submissions(), self.ready, function, pump).give_up
 
-    def __await__(self) -> Generator[object, None, ResultValue]:
+    def __await__(self) -> Generator[object, None, R]:
         from parallelz.client.results.awaiting import until_done  # asyncio is slow to import
 
         yield from until_done(self._connection, self._when_done, self.ready).__await__()
@@ -604,13 +653,13 @@ class AsyncResult(Future[Any]):
             self._connection, self._places, self._items_of, is_ordered=self._is_ordered
         )
 
-    def future(self) -> Future[ResultValue]:
+    def future(self) -> Future[R]:
         """Return a plain `concurrent.futures.Future` of the result.
 
         Cancelling that future does nothing, because it is running from the start. To end the
         tasks, cancel this result.
         """
-        future: Future[ResultValue] = Future()
+        future: Future[R] = Future()
         future.set_running_or_notify_cancel()
         call = self._connection.callbacks.call
         self._when_done(lambda: call(partial(settle, future, self.get)), or_at_end=True)
@@ -627,7 +676,7 @@ class AsyncResult(Future[Any]):
     def _notify_waiters(self) -> None:
         # They learn only that it is done. For the result they call our own methods.
         if self._is_done() and self.successful():
-            self.set_result(None)
+            self.set_result(cast("R", None))
         else:
             self.set_exception(RuntimeError())
 
@@ -716,7 +765,7 @@ class AsyncResult(Future[Any]):
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def __dir__(self) -> list[str]:
-        return sorted({*super().__dir__(), *METADATA_KEYS})
+        return sorted({*super().__dir__(), *METADATA_KEYS} - _INTERNAL_NAMES)
 
     @property
     def elapsed(self) -> float:
@@ -948,6 +997,11 @@ class AsyncResult(Future[Any]):
     _is_ordered = True  # False: iteration yields results as they arrive
     _looks_for_tasks = False  # True: it asks the database whether its tasks have ended
     _chunk_lengths: Sequence[int] | None = None  # how many items each task has; None: one
+
+    @property
+    def _is_failure_expected(self) -> bool:
+        """Whether the caller has said what a failure shall do."""
+        return False
 
     def _regrouped(self, places: list[Place], *, is_single: bool) -> AsyncResult:
         """Return a result for these tasks that learns of their ends in the same way."""

@@ -11,7 +11,7 @@ from parallelz.client.results.html_table import html_table
 from parallelz.client.results.task_group import Numbered, Place
 from parallelz.client.wire.pending.submission import Answer
 from parallelz.protocol.messages import ErrorInfo
-from parallelz.protocol.safe_strings import clip, counted
+from parallelz.protocol.safe_strings import arguments_text, clip, counted, printable
 from parallelz.protocol.states import ABORTED, FAILED, cause_of, group_failures, is_failure
 
 ERROR_LENGTH_MAX = 300  # characters of an error in a table
@@ -20,6 +20,8 @@ NUMBERS_SHOWN_MAX = 10
 _ITEMS_NOTE = re.compile(r"It was items? (\d+)(?: to (\d+))? of the map;")
 
 NAMES_COUNT_MAX = 3
+
+RETURN_EXCEPTIONS_NOTE = "To keep the other results of a map, pass return_exceptions=True."
 
 
 def failure_rows(
@@ -77,6 +79,43 @@ def note_on(items: range) -> str:
     """Return the note that says which items of a map an error concerns."""
     which = f"item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
     return f"It was {which} of the map; the first item is number 0."
+
+
+def notes_on(items: range, answer: Answer | None) -> list[str]:
+    """Return that note, and one that shows the item if its engine has described it."""
+    arguments = answer.error.arguments if answer and answer.error and len(items) == 1 else ""
+    return [note_on(items), *([item_note(items[0], arguments)] if arguments else [])]
+
+
+def item_note(number: int, arguments: str) -> str:
+    """Return the note that shows the arguments of an item."""
+    return f"Arguments of item {number}: {arguments}"
+
+
+def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> None:
+    """Show the item of a map that an error concerns, unless a note does already."""
+    notes: list[str] = getattr(error, "__notes__", [])
+    items = next(filter(None, map(items_in, notes)), range(0))
+    if len(items) == 1 and not any(map(is_item_note, notes)):
+        arguments = arguments_text([each[items[0]] for each in sequences])
+        notes.insert(notes.index(note_on(items)) + 1, item_note(items[0], arguments))
+
+
+def is_item_note(note: str) -> bool:
+    """Return whether a note comes from `item_note`."""
+    return note.startswith("Arguments of item ")
+
+
+def failure_line(function: str, items: range | None, answer: Answer) -> str:
+    """Return one line about a failure, for somebody who is waiting for other tasks."""
+    error = answer.error or ErrorInfo(answer.status, "")
+    where = "" if answer.engine_id < 0 else f" on engine {answer.engine_id}"
+    if items is not None:
+        where = f" for item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
+        where += f" ({error.arguments})" if error.arguments else ""
+    text = ": ".join(filter(None, (error.ename, error.evalue))).partition("\n")[0]
+    text = printable(text[:ERROR_LENGTH_MAX]).removesuffix(".")
+    return f"{function or 'The call'} failed{where}: {text}. The other tasks continue."
 
 
 def items_in(note: str) -> range | None:

@@ -9,11 +9,16 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, partial
-from typing import TypedDict, TypeVar, cast
+from typing import Literal, TypedDict, TypeVar, cast, overload
 
-from parallelz.client.results.async_result import AsyncResult, ResultValue
+from parallelz.client.results.async_result import AsyncResult, R, ResultValue
+from parallelz.client.results.call_display import CallDisplay, News
 from parallelz.client.results.detached import DetachedResult
-from parallelz.client.results.failure_table import failed_items, numbers_text
+from parallelz.client.results.failure_table import (
+    RETURN_EXCEPTIONS_NOTE,
+    failed_items,
+    numbers_text,
+)
 from parallelz.client.results.held import (
     HALF_READ,
     IN_CHUNKS,
@@ -38,7 +43,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import CompositeError, failure_count
+from parallelz.errors import CompositeError, TaskAborted, failure_count
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.inputs import How
 from parallelz.settings import PAYLOAD_BYTES_MAX
@@ -110,7 +115,7 @@ class _KeptItems(ResultIterator):
         return self._items
 
 
-class AsyncMapResult(AsyncResult):
+class AsyncMapResult(AsyncResult[list[R]]):
     """The result of a map: a sequence with one item for each item of the input.
 
     Iterating yields each item as soon as it arrives. With ``ordered=False`` they come in the
@@ -118,6 +123,8 @@ class AsyncMapResult(AsyncResult):
     """
 
     __slots__ = ("_chunk_lengths", "_fails_fast", "_is_ordered", "_returns_exceptions")
+
+    _raises_alone = False  # True: of several errors, only the first one is raised
 
     def __init__(
         self,
@@ -143,11 +150,13 @@ class AsyncMapResult(AsyncResult):
             return len(self._places)
         return sum(self._chunk_lengths)
 
-    def __iter__(self) -> Iterator[ResultValue]:
+    def __iter__(self) -> Iterator[R]:
         """Yield each item as soon as it arrives; raise the error of a task in its place."""
-        values = self._in_order() if self._is_ordered else map(self._item, self._as_they_end())
+        values: Iterator[ResultValue] = (
+            self._in_order() if self._is_ordered else map(self._item, self._as_they_end())
+        )
         if self._chunk_lengths is not None:
-            values = itertools.chain.from_iterable(values)  # type: ignore[arg-type]
+            values = itertools.chain.from_iterable(values)
         are_kept = self._task_count and is_kept(self._places[0][0])
         return _KeptItems(self, values) if are_kept else values
 
@@ -172,6 +181,24 @@ class AsyncMapResult(AsyncResult):
         have_ended = (submission.has_ended(index) for submission, index in self._places)
         return sum(itertools.compress(self._chunk_lengths, have_ended))
 
+    @overload
+    def get(
+        self,
+        timeout: float | None = None,
+        *,
+        return_exceptions: Literal[False] = False,
+        return_when: ReturnWhen | None = None,
+    ) -> list[R]: ...
+
+    @overload
+    def get(
+        self,
+        timeout: float | None = None,
+        *,
+        return_exceptions: bool,
+        return_when: ReturnWhen | None = None,
+    ) -> ResultValue: ...
+
     def get(
         self,
         timeout: float | None = None,
@@ -192,10 +219,30 @@ class AsyncMapResult(AsyncResult):
             return_when=return_when,
         )
 
-    def _get_once(self) -> ResultValue:
+    def _get_once(self, *, has_bar: bool = False) -> ResultValue:
         """As `get_or_cancel`, for a caller that drops this object afterwards."""
         self._sliced.is_only_reader = True
-        return self.get_or_cancel()
+        display = CallDisplay(self, News(self), has_bar=True) if has_bar else None
+        return self._get_or_cancel(display=display)
+
+    def _get_as_loop(self, *, has_bar: bool) -> ResultValue:
+        """Do the same, but show all output as it is, and raise the first error at once."""
+        self._sliced.is_only_reader = True
+        news = News(self, is_only_copy=True)
+        news.is_failure_shown = self._returns_exceptions and not has_bar
+        stop = None if self._returns_exceptions else self._raise_alone
+        display = CallDisplay(self, news, has_bar=has_bar, at_failure=stop)
+        self._raises_alone = True
+        return self._get_or_cancel(display=display)
+
+    def _raise_alone(self, number: int) -> None:
+        failure = self._value(number)
+        assert isinstance(failure, Failed)
+        raise self._error_of([failure], len(self))
+
+    @property
+    def _is_failure_expected(self) -> bool:
+        return self._returns_exceptions or self._fails_fast
 
     def _stop_at_first_failure(self) -> None:
         """Cancel the other tasks as soon as one of them fails."""
@@ -257,13 +304,17 @@ class AsyncMapResult(AsyncResult):
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
         """Return the exception to raise: the error itself if it is the only one."""
-        if len(failures) == 1:
-            return failures[0].error.with_traceback(None)
-        items = [failure.items for failure in failures if failure.items]
-        text = failure_count(min(sum(map(len, items)), count), count, self._names())
-        return CompositeError(
-            f"{text}: items {numbers_text(items)}", [k.error for k in failures]
-        )
+        if len(failures) == 1 or self._raises_alone:
+            error = failures[0].error.with_traceback(None)
+        else:
+            items = [failure.items for failure in failures if failure.items]
+            text = failure_count(min(sum(map(len, items)), count), count, self._names())
+            errors = [failure.error for failure in failures]
+            error = CompositeError(f"{text}: items {numbers_text(items)}", errors)
+        has_others = count > 1 and not isinstance(error, TaskAborted)
+        if has_others and RETURN_EXCEPTIONS_NOTE not in getattr(error, "__notes__", ()):
+            error.add_note(RETURN_EXCEPTIONS_NOTE)
+        return error
 
     def _item(self, index: int) -> object:
         """Wait for a task and return its value: an item, or a list of those of a chunk."""

@@ -1,246 +1,142 @@
-"""Progress bars. Import this module late, because tqdm is slow to import and seldom needed."""
+"""The progress bar. tqdm formats it, and is imported late, because that is slow."""
 
 from __future__ import annotations
 
-import contextlib
-import math
+import html
+import sys
+import textwrap
 import time
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator
+from typing import Self, TypeVar
 
-from tqdm.auto import tqdm
+from tqdm.std import tqdm
 
-from parallelz.client.results.failure_table import Summary
-from parallelz.client.results.task_group import Place, deadline_of, noted_ends, time_left
-from parallelz.client.wire.connection import Connection, Request
-from parallelz.errors import RemoteError
-from parallelz.ipython_shell import is_notebook
-from parallelz.protocol.messages import AskState
-from parallelz.protocol.states import FAILED
+from parallelz.client.results.output.display import write_safely
+from parallelz.client.results.output.live_lines import NotebookLines, live_lines
 from parallelz.system import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
 """The format of tqdm, but with our own estimate of the remaining time."""
 
 LINE_PERIOD_S = 5.0
-"""Between two lines of a progress bar, where stderr is no terminal."""
+"""The least time between two lines of a progress bar, where stderr is no terminal."""
 
-ROUNDS_MEASURED = 2
-"""After each engine has run this many tasks, the concurrency is known."""
+SHOW_PERIOD_S = 0.1
 
+T = TypeVar("T")
 
-class _Lines:
-    """Writes each state of a progress bar as a line of stderr."""
-
-    def write(self, text: str) -> None:
-        """Write a state, without the characters that move a cursor."""
-        if state := text.strip():
-            streams.write("stderr", f"{state}\n")
-
-    def flush(self) -> None:
-        """Do nothing, because each state is written at once."""
+_HTML = (
+    '<div>{label}<progress value="{done}" max="{total}" style="width:20em;{style}"></progress>'
+    " {figures}</div><div>{reason}</div>"
+)
 
 
-class Bar(tqdm):  # type: ignore[type-arg]
-    """A progress bar: a widget in notebooks, text in a terminal.
+class Bar:
+    """A progress bar, for a ``with`` block: HTML in notebooks, and text in a terminal.
 
-    Elsewhere, for example in the log of a batch job, it writes a line every few seconds if
-    there is progress.
+    Elsewhere, for example in the log of a batch job, it writes a line now and then.
 
     Parameters
     ----------
+    total
+        0: unknown.
     done
         The initial progress. It does not count for the rate.
-    is_estimated
-        Whether to show `Bar.left_s`, and not the estimate of tqdm, which expects a steady rate.
-    """
 
-    monitor_interval = 0  # no thread that refreshes bars: ours are updated all the time
-    left_s: float | None = None  # shown as the time that is left; None: unknown
-    container: Any  # the widget, in notebooks
-    _handle: Any = None  # of its display
-    _is_red = False
-
-    def __init__(
-        self,
-        total: int,
-        unit: str,
-        label: str = "",
-        *,
-        done: int = 0,
-        is_estimated: bool = False,
-    ) -> None:
-        start: dict[str, Any] = {
-            "total": total,
-            "unit": unit,
-            "desc": label or None,
-            "initial": done,
-            "smoothing": 0,  # the rate since the start: several tasks often end together
-            "bar_format": FORMAT if is_estimated else None,
-            "miniters": 0,  # update the time even without progress
-        }
-        if not (is_notebook() or streams.is_terminal()):
-            start.update(file=_Lines(), position=0, mininterval=LINE_PERIOD_S, miniters=1)
-        # tqdm chooses its bars for notebooks only if ipywidgets is installed.
-        if is_notebook() and _are_widgets():
-            from IPython.display import display
-
-            super().__init__(**start, display=False)
-            self._handle = display(self.container, display_id=True)  # type: ignore[no-untyped-call]
-        else:
-            super().__init__(**start)
-
-    def turn_red(self) -> None:
-        """Show that something has failed, from now on."""
-        self._is_red = True
-        if self._handle is not None:
-            self.container.children[1].bar_style = "danger"
-        elif is_notebook() or streams.is_terminal():
-            self.colour = "red"
-
-    @property
-    def format_dict(self) -> dict[str, Any]:
-        """Return what can be used in the format of the bar."""
-        known = dict(super().format_dict)
-        left = "?" if self.left_s is None else self.format_interval(self.left_s)
-        return known | {"left": left}
-
-    def close(self) -> None:
-        """End the bar. Saved notebooks keep its text, which must say how far it came."""
-        is_open = not self.disable  # and False when it is closed again at its deletion
-        super().close()
-        if is_open and self._handle is not None and self.leave:
-            if self._is_red:
-                self.turn_red()  # tqdm has made a full bar green
-            self._handle.update(self.container)
-
-
-def follow(
-    bar: Bar,
-    estimate: Estimate,
-    wait_briefly: Callable[[], bool],
-    summarize: Callable[[], Summary],
-    progress: Callable[[], int],
-    limit_s: float | None,
-) -> None:
-    """Update a bar after each `wait_briefly`, until that returns True or the time is up.
-
-    Unlike `summarize`, `progress` may ask the history.
-    """
-    until_s = deadline_of(limit_s)
-    while True:
-        is_over = wait_briefly()
-        summary = summarize()
-        bar.set_postfix_str(", ".join(summary.setbacks()), refresh=False)
-        if summary.states[FAILED]:
-            bar.turn_red()
-        bar.left_s = estimate.left_s()
-        bar.update(progress() - bar.n)
-        if is_over or time_left(until_s) == 0:
-            return
-
-
-def _are_widgets() -> bool:
-    from tqdm.notebook import tqdm_notebook
-
-    return issubclass(tqdm, tqdm_notebook)
-
-
-# -- when the tasks will have finished -------------------------------------------------
-
-
-class Estimate:
-    """Predicts when an awaited result will be complete.
-
-    Until its first task has ended, the controller may know the function from earlier tasks.
-
-    Parameters
+    Attributes
     ----------
-    lengths
-        How many items each task has. None: one each.
+    left_s
+        The time that is left. None: what the rate so far suggests.
+    setbacks
+        A phrase such as ``"2 failures"``.
+    reason
+        Why the bar stands still.
     """
 
-    def __init__(
-        self, connection: Connection, places: Sequence[Place], lengths: Sequence[int] | None
-    ) -> None:
-        self._connection = connection
-        self._places = places
-        self._lengths = lengths
-        self._until_close = contextlib.ExitStack()
-        self._news = self._until_close.enter_context(noted_ends(places))
-        self._ended_count = 0
-        self._left_count = float(len(places) if lengths is None else sum(lengths))
-        self._run_count = 0.0  # items of tasks that ran to their end
-        self._run_s = 0.0  # how long they took on their engines
-        self._start_s = 0.0  # Unix time: when the first of them started; before: submitted
-        self._last_s = 0.0  # and when the last of them ended
-        self._usual_s: float | None = None  # for an item, from earlier tasks
-        self._request: Request | None = None
-        pending = next((n for n, (task, i) in enumerate(places) if not task.answers[i]), None)
-        if pending is not None:
-            submission, index = places[pending]
-            self._asked_count = 1 if lengths is None else max(lengths[pending], 1)
-            asked = [submission.task_id(index)]
-            self._request = connection.ask(lambda n: AskState(n, "durations", asked))
-            self._until_close.callback(self._request.drop)
-            self._start_s = submission.submitted_s
+    def __init__(self, total: int, unit: str, label: str = "", *, done: int = 0) -> None:
+        self.done = self._initial = done
+        self.left_s: float | None = None
+        self.setbacks = self.reason = ""
+        self.has_failed = False
+        self._total, self._unit, self._label = total, unit, label
+        self._lines = live_lines()
+        self._began_s = self._logged_s = time.monotonic()
+        self._logged = (done, False)  # the count, and whether there was a reason
 
-    def close(self) -> None:
-        """Forget the tasks and any unanswered request."""
-        self._until_close.close()
+    def __enter__(self) -> Self:
+        self.show()
+        return self
 
-    def left_s(self) -> float | None:
-        """Return how many seconds are left, or None if nothing is known yet."""
-        self._take_news()
-        self._take_answer()
-        if not self._left_count:
-            return 0.0
-        item_s = self._run_s / self._run_count if self._run_count else self._usual_s
-        if item_s is None:
-            return None
-        task_count = len(self._places)
-        item_count = self._left_count + self._run_count
-        lanes_count = self._lanes_count()
-        if self._ended_count < ROUNDS_MEASURED * lanes_count:
-            # The last round takes as long as the others, even if some engines have nothing.
-            rounds = math.ceil(task_count / lanes_count)
-            whole_s = rounds * item_s * item_count / task_count
+    def __exit__(self, *_: object) -> None:
+        self.reason = ""
+        if isinstance(self._lines, NotebookLines):
+            self.show()
+            return
+        if self._lines is not None:
+            self._lines.show([])
+        write_safely("stderr", f"{self._text()}\n")
+
+    def show(self) -> None:
+        """Show the current state."""
+        if self._lines is None:
+            self._log()
+        elif isinstance(self._lines, NotebookLines):
+            self._lines.replace(f"{self._text()}\n{self.reason}".rstrip(), self._html())
         else:
-            at_once = self._run_s / max(self._last_s - self._start_s, 1e-6)
-            whole_s = item_s * item_count / max(min(at_once, lanes_count), 1.0)
-        left_s = self._start_s + whole_s - time.time()
-        return left_s if left_s > 0 else None
+            reason = textwrap.wrap(self.reason, max(_width(), 1))
+            self._lines.show([self._text(), *reason])
 
-    def _lanes_count(self) -> int:
-        """Return how many of the tasks can run at once."""
-        used: set[int] = set()
-        for submission in {submission for submission, _ in self._places}:
-            chosen = submission.engine_ids
-            if chosen is None and submission.options is not None:
-                chosen = submission.options.engine_ids
-            used.update(self._connection.ledger.engines if chosen is None else chosen)
-        return max(min(len(used), len(self._places)), 1)
+    def _log(self) -> None:
+        """Write a line if there is news, and ever more rarely, so that a log stays short."""
+        now_s, state = time.monotonic(), (self.done, bool(self.reason))
+        period_s = max(LINE_PERIOD_S, (now_s - self._began_s) / 20)
+        if state != self._logged and now_s - self._logged_s >= period_s:
+            self._logged_s, self._logged = now_s, state
+            write_safely("stderr", f"{self._text()}\n{self.reason}".rstrip() + "\n")
 
-    def _take_news(self) -> None:
-        while self._news:
-            number = self._news.popleft()
-            submission, index = self._places[number]
-            answer = submission.answers[index]
-            assert answer is not None
-            self._ended_count += 1
-            count = 1 if self._lengths is None else self._lengths[number]
-            self._left_count -= count
-            ran_s = answer.completed_s - answer.started_s
-            if answer.started_s:
-                # By the clock of this process, because that of the engine may be wrong.
-                start_s = answer.received_s - ran_s
-                self._start_s = min(self._start_s, start_s) if self._run_count else start_s
-                self._last_s = max(self._last_s, answer.received_s)
-                self._run_count += count
-                self._run_s += ran_s
+    def _text(self, form: str = FORMAT) -> str:
+        elapsed_s = time.monotonic() - self._began_s
+        left_s, count = self.left_s, self.done - self._initial
+        if left_s is None and count and self._total:
+            left_s = elapsed_s * (self._total - self.done) / count
+        left = "?" if left_s is None else tqdm.format_interval(left_s)
+        is_terminal = self._lines is not None and not isinstance(self._lines, NotebookLines)
+        text: str = tqdm.format_meter(
+            self.done,
+            self._total or None,  # type: ignore[arg-type]
+            elapsed_s,
+            ncols=_width() if is_terminal else None,
+            prefix=self._label,
+            ascii="utf" not in str(getattr(sys.stderr, "encoding", "")).lower(),
+            unit=self._unit,
+            bar_format=form.replace("{left}", left) if self._total else None,
+            postfix=self.setbacks,
+            initial=self._initial,
+        )
+        return text
 
-    def _take_answer(self) -> None:
-        if self._request is not None and self._request.is_answered():
-            with contextlib.suppress(RemoteError):
-                (task_s,) = self._request.take(list[float | None])
-                self._usual_s = None if task_s is None else task_s / self._asked_count
+    def _html(self) -> str:
+        return _HTML.format(
+            label=html.escape(self._label and f"{self._label}: "),
+            done=self.done,
+            total=max(self._total, self.done, 1),
+            style="accent-color:#d32f2f" if self.has_failed else "",
+            figures=html.escape(self._text(FORMAT.partition("| ")[2])),
+            reason=html.escape(self.reason),
+        )
+
+
+def with_bar(items: Iterable[T], total: int, label: str) -> Iterator[T]:
+    """Yield the results of a lazy map, and count them in a bar."""
+    with Bar(total, "task", label) as bar:
+        shown_s = 0.0
+        for item in items:
+            bar.done += 1
+            if time.monotonic() - shown_s >= SHOW_PERIOD_S:
+                shown_s = time.monotonic()
+                bar.show()
+            yield item
+
+
+def _width() -> int:
+    return streams.terminal_size().columns - 1

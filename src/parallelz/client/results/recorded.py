@@ -183,7 +183,7 @@ class AsyncHubResult(AsyncResult):
             pause_s = max(least_s, PAUSE_FACTOR * (now_s - begin_s))
             if until_s is not None:
                 pause_s = min(pause_s, until_s - now_s)
-            if not self._connection.wait(is_done, max(pause_s, 0.0)) and pause_s <= 0:
+            if not super()._wait_until(is_done, max(pause_s, 0.0)) and pause_s <= 0:
                 return False
         return True
 

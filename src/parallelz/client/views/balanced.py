@@ -7,7 +7,11 @@ import itertools
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import SupportsIndex, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    SupportsIndex,
+    TypeVar,
+)
 
 from msgspec.structs import force_setattr, replace
 
@@ -64,12 +68,17 @@ from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
 
+if TYPE_CHECKING:
+    from parallelz.client.views.result_types import TypedView
+else:
+    TypedView = View
+
 N = TypeVar("N", bound=Hashable)
 
 
 @explaining(OF_BALANCED_VIEWS)
 @never_sent
-class LoadBalancedView(View):
+class LoadBalancedView(TypedView):
     """A view that runs each call on any free engine.
 
     Attributes

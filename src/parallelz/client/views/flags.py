@@ -64,7 +64,8 @@ _ADVICE = {  # on keywords of other libraries
     **dict.fromkeys(("chunk_size", "batch_size"), "Did you mean chunksize? "),
     **dict.fromkeys(
         ("progress", "progress_bar"),
-        "For a progress bar, use map_async(...).wait_interactive(). ",
+        "For a progress bar, use map_sync(..., progress=True), or wait_interactive() of a"
+        " result. ",
     ),
     **dict.fromkeys(
         ("n_jobs", "max_workers"),
@@ -123,7 +124,11 @@ class TaskOption(Generic[T]):
         return value
 
     def __set__(self, view: object, value: T) -> None:
-        vars(view)[self._name] = self._check(self._name, value)
+        vars(view)[self._name] = self.check(value)
+
+    def check(self, value: object) -> T:
+        """Return a value as the option keeps it, or raise TypeError or ValueError."""
+        return self._check(self._name, value)
 
 
 @functools.cache
@@ -248,6 +253,12 @@ def refuse(method: str, keywords: Iterable[str]) -> None:
         instead = f"If it is for your function, pass functools.partial(f, {name}=...)"
         if reason := _REASONS.get((method, name)):
             raise TypeError(f"{method} takes no {name}: {reason}")
+        if name == "timeout":  # the option of that name limits the wait in the queue
+            raise TypeError(
+                f"{method} takes no timeout. To limit the time of each task, use"
+                f" lv.with_flags(max_runtime=...).{method}(...). To limit your wait, use"
+                f" map_async(...).get(timeout). {instead}"
+            )
         if name in DECLARED_NAMES:
             raise TypeError(
                 f"{method} takes no {name}: it is an option of load-balanced views, as in"

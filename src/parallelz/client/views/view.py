@@ -17,6 +17,7 @@ from parallelz.client.cache.calls import CacheChoice, CachedCalls, cache_of, ref
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.executors.executor import ViewExecutor
 from parallelz.client.initializers import for_pool
+from parallelz.client.maps.arguments import check_keywords, check_lengths, read_strictly
 from parallelz.client.maps.imap import (
     Feed,
     LazyMapIterator,
@@ -75,7 +76,7 @@ from parallelz.client.views.task_numbers import TaskNumbers
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function, UserFunction
 from parallelz.client.wire.outgoing.initializers import Initializers
-from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.compat.targets import targets_by_position
@@ -294,11 +295,20 @@ class View(ABC):
         return self.with_flags(**flags).apply(f, *args, **(kwargs or {}))
 
     def apply_async(self, f: UserFunction, /, *args: object, **kwargs: object) -> AsyncResult:
-        """Call ``f(*args, **kwargs)`` without waiting."""
+        """Call ``f(*args, **kwargs)`` without waiting; ``get()`` of the result has its value.
+
+        A LoadBalancedView calls it on one free engine, and a DirectView on each of its engines.
+        All keywords go to `f`; set options such as ``retries`` with `with_flags`.
+        """
         return self._submit(f, (PLAIN, args, kwargs))
 
     def apply_sync(self, f: UserFunction, /, *args: object, **kwargs: object) -> ResultValue:
-        """Call ``f(*args, **kwargs)`` and return the result."""
+        """Call ``f(*args, **kwargs)`` and return the result, or raise its error.
+
+        A LoadBalancedView calls it on one free engine. A DirectView calls it on each of its
+        engines, and returns a list. What it prints appears here, and Ctrl-C cancels it.
+        All keywords go to `f`; set options such as ``retries`` with `with_flags`.
+        """
         return self._submit(f, (PLAIN, args, kwargs)).get_or_cancel()
 
     def apply_async_bound(
@@ -412,18 +422,33 @@ class View(ABC):
         cache: CacheChoice | None = None,
         keep: bool | None = None,
         save_as: str | None = None,
+        strict: bool | None = None,
         track: object = None,
         **others: Never,
     ) -> AsyncMapResult:
-        """Call `f` on each item without waiting; see `map`."""
+        """Call `f` on each item without waiting, and return an `AsyncMapResult`.
+
+        Its ``get()`` returns the list of results, and iterating yields them as they arrive.
+        ``wait_interactive()`` shows a progress bar, and ``cancel()`` ends the map. The keywords
+        are those of `map_sync`, and:
+
+        Parameters
+        ----------
+        ordered
+            Whether iterating over the result keeps the order of the input.
+        keep
+            Leave large results on other hosts until you get them. None: as in the view.
+        """
         refuse("map_async", others)
-        check_sequences("map", sequences)
+        self._check_map("map", f, sequences, bound, strict, label, seed)
         if fail_fast and return_exceptions:
             raise ValueError(
                 "fail_fast ends the map at the first exception, and return_exceptions collects"
                 " all of them: choose one"
             )
         sequences = tuple(map(watching_variables, sequences, repeat(f)))
+        if strict:
+            sequences = read_strictly(sequences)
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
@@ -439,6 +464,23 @@ class View(ABC):
             return CachedCalls(view, f, kind).map(sequences, **how)
         sequences = as_arguments(sequences)
         return view._map(f, kind, sequences, size, how)
+
+    def _check_map(
+        self,
+        method: str,
+        f: UserFunction,
+        sequences: Columns,
+        bound: bool | None,  # noqa: FBT001
+        strict: bool | None,  # noqa: FBT001
+        label: str | None,
+        seed: Seed | None,
+    ) -> None:
+        """Check the arguments of a map. Call this first, because it needs their lengths."""
+        check_sequences(method, sequences)
+        check_lengths(sequences, strict=strict)
+        if label is not None or seed is not None:
+            count = len(sequences) + (self.bound if bound is None else bound)
+            check_keywords(f, count, {"label": label, "seed": seed})
 
     @abstractmethod
     def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
@@ -495,83 +537,50 @@ class View(ABC):
         cache: CacheChoice | None = None,
         keep: bool | None = None,
         save_as: str | None = None,
+        progress: bool = False,
+        strict: bool | None = None,
         track: object = None,
     ) -> ResultValue:
-        """Call `f` on each item of a sequence, or on corresponding items of several.
+        """Call `f` on each item: as `map_sync` does if `block` is true, else as `map_async`.
 
         Parameters
         ----------
-        *sequences
-            At least one. As in ``zip``, the shortest one ends the map.
-        block, bound
+        block
             None: as in the view.
-        chunksize
-            Items per task. None: 1 in a LoadBalancedView. A DirectView always gives each engine
-            one part.
-        ordered
-            Whether iterating over the result keeps the order of the input. Otherwise results
-            come as soon as they are ready.
-        return_exceptions
-            Return exceptions in place of results instead of raising them.
-        fail_fast
-            Cancel all other items, including running ones, as soon as one has failed.
-        max_outstanding
-            Read the input as results arrive, with at most this many unfinished tasks, as `imap`
-            does. The first exception ends the map. Only for blocking calls. None: submit all
-            tasks at once.
-        label, tags
-            Stored with the tasks. None: as in the view.
-        keep
-            Leave large results on other hosts until you get them. None: as in the view.
-        seed
-            Give each item its own reproducible random numbers; see `parallelz.rng`. None: as in
-            the view.
-        cache
-            True, a directory or a `Cache`: keep each result on disk, and compute only the
-            missing ones. `chunksize` then has no effect. None: as in the view.
-        save_as
-            A new name, under which all results stay on disk until you delete them; see
-            `parallelz.load`. Only for a LoadBalancedView. `chunksize` then has no effect.
-        track
-            Has no effect, because `AsyncResult.wait_for_send` always works.
-
-        Returns
-        -------
-        object
-            A list if the call blocks, otherwise an AsyncMapResult.
-
-        Raises
-        ------
-        RemoteError
-            If one item has failed. It is also an instance of the original class, and a note
-            names the item.
-        CannotCache
-            With `cache`, if a change of what `f` depends on would not be noticed.
-        CompositeError
-            If several items have failed. It contains their errors.
         """
+        self._check_map("map", f, sequences, bound, strict, label, seed)
         view = self.marked(label, tags, seed=seed, cache=cache)
         how: dict[str, ResultValue] = {
             "bound": bound,
             "chunksize": chunksize,
             "ordered": ordered,
             "return_exceptions": return_exceptions,
+            "strict": bool(strict),
         }
         if save_as is not None:
             how["save_as"] = save_as
         is_blocking = self._is_blocking(block)
+        if progress and not is_blocking:
+            raise ValueError(
+                "progress is for maps that block: use map_sync, or wait_interactive() of the"
+                " result"
+            )
         if max_outstanding is None:
             if save_as is None and view._cache is None:  # or this frame holds a map among them
                 sequences = as_arguments(sequences)
             result = view.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
             del sequences  # so that each result among them is freed after its task
-            return result._get_once() if is_blocking else result
+            return result._get_once(has_bar=progress) if is_blocking else result
         if not is_blocking:
             raise ValueError(
                 "max_outstanding is for maps that block; imap gives results as they come"
             )
         with view.imap(f, *sequences, max_outstanding=max_outstanding, **how) as results:
-            return list(results)
+            if not progress:
+                return list(results)
+            from parallelz.client.results.progress import with_bar
+
+            return list(with_bar(results, known_count(sequences), getattr(f, "__name__", "")))
 
     def map_sync(
         self,
@@ -589,11 +598,62 @@ class View(ABC):
         seed: Seed | None = None,
         cache: CacheChoice | None = None,
         save_as: str | None = None,
+        progress: bool = False,
+        strict: bool | None = None,
         track: object = None,
         **others: Never,
     ) -> list[ResultValue]:
-        """Call `f` on each item and return the list of results; see `map`."""
+        """Call `f` on each item of a sequence, or on corresponding items of several.
+
+        Return the list of results, in the order of the items. What the tasks print appears
+        as it arrives, and Ctrl-C cancels them. A keyword that is None is as in the view.
+
+        Parameters
+        ----------
+        progress
+            Show a progress bar.
+        return_exceptions
+            Return exceptions in place of results instead of raising them.
+        fail_fast
+            Cancel all other items, including running ones, as soon as one has failed.
+        seed
+            Give each item its own reproducible random numbers; see `parallelz.rng`.
+        cache
+            True, a directory or a `Cache`: keep each result on disk, and compute only the
+            missing ones. `chunksize` then has no effect.
+        save_as
+            A new name, under which all results stay on disk until you delete them; see
+            `parallelz.load`. Only for a LoadBalancedView. `chunksize` then has no effect.
+        chunksize
+            Items per task. None: 1 in a LoadBalancedView. A DirectView always gives each engine
+            one part.
+        strict
+            As in `zip`, for sequences of different lengths. True: raise ValueError. False: end
+            with the shortest. None: the same, with a warning if the lengths are known.
+        max_outstanding
+            Read the input as results arrive, with at most this many unfinished tasks, as `imap`
+            does. The first exception ends the map. None: submit all tasks at once.
+        ordered
+            With `max_outstanding`, False returns the results in the order of their arrival.
+        label, tags
+            Stored with the tasks.
+        bound
+            Whether `f` gets the engine's namespace as its first argument.
+        track
+            Has no effect, because `AsyncResult.wait_for_send` always works.
+
+        Raises
+        ------
+        RemoteError
+            If one item has failed. It is also an instance of the original class, and a note
+            names the item.
+        CompositeError
+            If several items have failed. It contains their errors.
+        CannotCache
+            With `cache`, if a change of what `f` depends on would not be noticed.
+        """
         refuse("map_sync", others)
+        self._check_map("map", f, sequences, bound, strict, label, seed)
         view = self.marked(label, tags, seed=seed, cache=cache)
         if save_as is None and view._cache is None:
             sequences = as_arguments(sequences)
@@ -608,9 +668,11 @@ class View(ABC):
             fail_fast=fail_fast,
             max_outstanding=max_outstanding,
             save_as=save_as,
+            progress=progress and max_outstanding is not None,
+            strict=bool(strict),
         )
         del sequences  # as in `map`
-        return result if isinstance(result, list) else result._get_once()
+        return result if isinstance(result, list) else result._get_once(has_bar=progress)
 
     def imap(
         self,
@@ -626,6 +688,7 @@ class View(ABC):
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
         cache: CacheChoice | None = None,
+        strict: bool | None = None,
         **others: Never,
     ) -> LazyMapIterator:
         """Call `f` on each item, and return an iterator over the results.
@@ -647,11 +710,13 @@ class View(ABC):
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
             engine, and up to 64 while the items of a list, tuple, range or array take less than
             a millisecond and have small results. 0: submit all tasks at once.
-        label, tags, seed, cache
-            See `map`.
+        label, tags, seed, cache, strict
+            See `map_sync`.
         """
         refuse("imap", others)
-        check_sequences("imap", sequences)
+        self._check_map("imap", f, sequences, bound, strict, label, seed)
+        if strict:
+            sequences = read_strictly(sequences)
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, cache=cache)
         limit = limit_of(max_outstanding, self.__len__)

@@ -47,7 +47,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import FromClient, ToClient
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.system import log_relay
+from parallelz.system import footer, log_relay
 from parallelz.warning_categories import ClusterWarning, CorrectnessWarning, DataLossWarning
 
 _decode = msgspec.msgpack.Decoder(list[FromClient]).decode
@@ -92,7 +92,8 @@ class Inbox:
                 if message.outputs is not None and message.outputs.warning:
                     self._warn_once(message.outputs.warning)
                 if message.outputs and message.outputs.records and self._is_new(message):
-                    log_relay.handle(message.outputs.records)
+                    with footer.hidden():
+                        log_relay.handle(message.outputs.records)
                 self._ledger.end(message, buffers and self.held.buffers_of(message, buffers))
             case LiveOutput():
                 self._ledger.show(message)

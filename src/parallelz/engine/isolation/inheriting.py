@@ -25,6 +25,7 @@ class Program(NamedTuple):
     names: dict[str, object]  # the globals of its script
     descriptors: set[int]
     has_own_streams: bool  # whether its `sys.stdout` and `sys.stderr` work in another process
+    is_captured: bool  # whether all output goes through the client, which draws a progress bar
 
 
 program: Program | None = None
@@ -43,7 +44,9 @@ def begin_supervisor(
     global program
     import multiprocessing.util  # slow, and other engines need none of it
 
-    program = Program(heritage.names, open_descriptors(), _has_own_streams())
+    is_captured = heritage.is_for_one_call
+    has_own_streams = not is_captured and _has_own_streams()
+    program = Program(heritage.names, open_descriptors(), has_own_streams, is_captured)
     heritage.take_over()
     multiprocessing.set_start_method("fork", force=True)  # libraries ask what workers have
     importable.inherit(heritage.modules.sources, heritage.modules.all_settings)
@@ -57,11 +60,11 @@ def _has_own_streams() -> bool:
         return False
 
 
-def begin_engine(alive_fd: int, crash_log_fd: int) -> None:
+def begin_engine(alive_fd: int, *kept_fds: int) -> None:
     """Close the supervisor's files except these, and prepare as `multiprocessing` does."""
     assert program is not None
     gc.freeze()  # so that no object of the supervisor closes its file again
-    for fd in open_descriptors() - program.descriptors - {alive_fd, crash_log_fd}:
+    for fd in open_descriptors() - program.descriptors - {alive_fd, *kept_fds}:
         os.close(fd)
     internals.become_worker(alive_fd)
 

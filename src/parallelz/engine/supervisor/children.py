@@ -276,7 +276,7 @@ def become_engine(
             lead_group()
             redirect(0)  # reading from a terminal would stop the engine
         if inheriting.program is not None:
-            inheriting.begin_engine(alive_fd, started.fd)
+            inheriting.begin_engine(alive_fd, started.fd, *files)
         code = run_engine(plan, session_id, alive_fd, started, files)
     finally:
         if inheriting.program is None:  # otherwise the handlers belong to the program

@@ -35,6 +35,7 @@ from parallelz.protocol.slices import (
     codes_of,
     payload_of,
 )
+from parallelz.serialize import writable_arrays
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
@@ -223,7 +224,7 @@ class BatchRunner:
             self._pickler.reset()
             self._reset_s = now_s
 
-    def _run_each(  # noqa: C901, PLR0912 - each further call would slow down all tasks
+    def _run_each(  # noqa: C901, PLR0912, PLR0915 - further calls would slow down all tasks
         self,
         batch: QueuedBatch,
         task: QueuedTask,
@@ -250,7 +251,11 @@ class BatchRunner:
                     if to_interrupt:
                         runner.obey_interrupt(task)
                     if type(loaded := next(calls)) is tuple and not borrowed:
-                        value = function(*loaded)
+                        try:
+                            value = function(*loaded)
+                        except BaseException:
+                            runner.failed_arguments = loaded
+                            raise
                     else:
                         value = self._call(batch, task, place, function, loaded)
                     if runner.is_disturbed:
@@ -350,6 +355,7 @@ class BatchRunner:
                         return place, runner.succeed(task, value, started_s)
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - as in `_run_each`
+                    runner.failed_arguments = (argument,) if is_single else argument
                     return place, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001
                 return place, runner.give_up(task, error, started_s)
@@ -408,6 +414,10 @@ class BatchRunner:
             # Where one task has printed or failed, and so dropped a group, more will.
             count = RELOADED_COUNT if batch.calls_place else GROUP_COUNT
             batch.calls = load_calls(batch.items, place, count)
+        if writable_arrays.is_for_all_calls and not isinstance(
+            batch.items, Numbers | RangeCalls
+        ):
+            function = partial(writable_arrays.call_with_writable, function)
         return function, batch.calls
 
     def _call(
@@ -424,15 +434,19 @@ class BatchRunner:
             kind, args, kwargs = call = (
                 (PLAIN, loaded, {}) if type(loaded) is tuple else (*loaded,)
             )
-            if kind == PLAIN and not borrowed:
-                if WRITABLE not in kwargs:
-                    return function(*args, **kwargs)
-                if len(kwargs) == 1:
-                    return function(*writable_arguments(args))
-            # The first seeded call of a turn is for `Runner`, which looks at its data.
-            if kind == PLAIN | SEEDED and borrowed and not kwargs:
-                start_stream(args[-2], args[-1])
-                return function(*args[:-2])
+            try:
+                if kind == PLAIN and not borrowed:
+                    if WRITABLE not in kwargs:
+                        return function(*args, **kwargs)
+                    if len(kwargs) == 1:
+                        return function(*writable_arguments(args))
+                # The first seeded call of a turn is for `Runner`, which looks at its data.
+                if kind == PLAIN | SEEDED and borrowed and not kwargs:
+                    start_stream(args[-2], args[-1])
+                    return function(*args[:-2])
+            except BaseException:
+                self._runner.failed_arguments = args[:-2] if kind & SEEDED else args
+                raise
         task.data, task.buffers = payload_of(batch.items[place])
         return self._runner.call(task, call)
 

@@ -31,8 +31,8 @@ from parallelz.lint.unseeded import watch_new_generators
 from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
-from parallelz.protocol.safe_strings import sendable_text
-from parallelz.serialize import inputs, payload
+from parallelz.protocol.safe_strings import arguments_text, sendable_text
+from parallelz.serialize import inputs, payload, writable_arrays
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.modules.bundles import NO_MODULES
@@ -94,6 +94,8 @@ class Runner:
         Follows the programs of tasks.
     is_forked
         Whether this process is one that a task has forked.
+    failed_arguments
+        The positional arguments of the call that has just failed, for `fail`.
     is_disturbed
         Set when the running task forks, is joint, is a coroutine, or other tasks run inside it.
     """
@@ -106,6 +108,7 @@ class Runner:
         self.is_forked = self.is_disturbed = False
         self._client_id = SessionId("")  # whose task ran last
         self._items: Iterator[object] = iter(())  # first arguments of the running chunk
+        self.failed_arguments: Sequence[object] = ()
         self._failed_item = -1  # in the chunk that has just failed
         self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
@@ -176,13 +179,14 @@ class Runner:
             debugging.stop_at_error(error)
         self.monitor.note_error(error)
         item, self._failed_item = self._failed_item, -1
+        arguments, self.failed_arguments = self.failed_arguments, ()
         try:  # this may run the user's code
             for call in self.after_task:
                 call()
             add_hint(error)
             info, pickled = describe(error, files_to_skip())
             ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
-            info = ErrorInfo(ename, evalue, text, item)
+            info = ErrorInfo(ename, evalue, text, item, _text_of_item(arguments, item))
             retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
         except BaseException:  # noqa: BLE001 - an interrupt, or an odd exception class
             info, pickled, retry_after_s = _named(error), None, None
@@ -279,7 +283,7 @@ class Runner:
             kind, args, kwargs, function = joint
             task.function.adopt_globals()
             self.is_disturbed = True  # the next task needs the usual global values again
-        if kwargs and kwargs.pop(WRITABLE, False):
+        if (kwargs and kwargs.pop(WRITABLE, False)) or writable_arrays.is_for_all_calls:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
         is_seeded = kind & SEEDED != 0
         if is_seeded:
@@ -298,21 +302,26 @@ class Runner:
             or task.function.has_parts
             or may_mention_reference(task.data)
         )
-        if kind == PLAIN and not may_refer:
-            value = function(*args, **kwargs)
-            return self._awaited(value) if type(value) is CoroutineType else value
-        if kind in (CHUNK, BOUND_CHUNK):
-            return self._call_chunk(
-                function, kind, args, kwargs, may_refer=may_refer, is_seeded=is_seeded
-            )
-        if may_refer:
-            args, kwargs = resolve_references(args, kwargs, self._main.names)
-        if kind == PLAIN:
-            return self._awaited(function(*args, **kwargs))
         try:
-            return self._awaited(function(self._main.namespace, *args, **kwargs))
-        finally:
-            self._main.settle()
+            if kind == PLAIN and not may_refer:
+                value = function(*args, **kwargs)
+                return self._awaited(value) if type(value) is CoroutineType else value
+            if kind in (CHUNK, BOUND_CHUNK):
+                return self._call_chunk(
+                    function, kind, args, kwargs, may_refer=may_refer, is_seeded=is_seeded
+                )
+            if may_refer:
+                args, kwargs = resolve_references(args, kwargs, self._main.names)
+            if kind == PLAIN:
+                return self._awaited(function(*args, **kwargs))
+            try:
+                return self._awaited(function(self._main.namespace, *args, **kwargs))
+            finally:
+                self._main.settle()
+        except BaseException:
+            # A seeded call ends with the index of its stream.
+            self.failed_arguments = args[:-1] if is_seeded else args
+            raise
 
     def _awaited(self, value: object) -> object:
         """Return the result of a coroutine, and any other value as it is."""
@@ -393,6 +402,7 @@ class Runner:
     ) -> list[object]:
         """Call the function for each item; return its values, with a `FailedItem` per error."""
         results: list[object] = []
+        failed_count = 0
         for items in zip(*columns, strict=False):
             try:
                 results.append(function(*items))
@@ -401,7 +411,16 @@ class Runner:
                     raise
                 add_hint(error)
                 results.append(FailedItem.of(error, files_to_skip()))
+                failed_count += 1
+                output.add_facts(failed_count=failed_count)
         return results
+
+
+def _text_of_item(arguments: Sequence[Any], item: int) -> str:
+    """Describe the arguments of a call, or of one item if they are the columns of a chunk."""
+    if item >= 0:
+        arguments = [next(itertools.islice(each, item, None), None) for each in arguments]
+    return sendable_text(arguments_text(arguments))
 
 
 def _named(error: BaseException) -> ErrorInfo:

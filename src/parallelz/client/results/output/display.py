@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from parallelz.client.wire.widgets import is_open
 from parallelz.ipython_shell import is_notebook, running_shell
-from parallelz.system import streams
+from parallelz.system import footer, streams
 from parallelz.system.terminal_lines import as_shown
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
@@ -70,7 +70,7 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
 
 def write_safely(kind: str, text: str) -> None:
     """Write to a stream unless it is closed or cannot encode the text; results matter more."""
-    with contextlib.suppress(OSError, ValueError):
+    with contextlib.suppress(OSError, ValueError), footer.hidden():
         streams.write(kind, text)
 
 

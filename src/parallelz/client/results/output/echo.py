@@ -1,50 +1,84 @@
-"""Echoes what tasks have printed, for callers that get only their values."""
+"""Echoes what tasks print, for callers that get only their values."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
-from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle, write_safely
+from parallelz.client.results.output.display import (
+    KINDS,
+    WIDGET_VIEW,
+    show_bundle,
+    write_safely,
+)
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
+from parallelz.system import streams
 
-LINES_MAX = 20
-CHARACTERS_MAX = 10_000
-"""How much of each stream appears here for one call."""
+LINES_MAX = 1000
+LINES_PER_S = 10
+"""How many lines of each stream appear at once for one call, and how many more with time."""
+
+LINE_LENGTH = 100
+"""A longer line counts as several."""
 
 DISPLAYS_MAX = 10
 """How many figures and tables appear for one call, in notebooks only."""
 
 
+class _Allowance:
+    """A token bucket for the lines of one stream."""
+
+    def __init__(self) -> None:
+        self._left, self._time_s = float(LINES_MAX), time.monotonic()
+
+    def take(self, text: str) -> str:
+        """Return as much of a text as may be shown now."""
+        now_s = time.monotonic()
+        self._left = min(self._left + (now_s - self._time_s) * LINES_PER_S, LINES_MAX)
+        self._time_s = now_s
+        taken = []
+        for line in text[: int(self._left) * LINE_LENGTH].splitlines(keepends=True):
+            if self._left < 1:
+                break
+            self._left = max(self._left - max(len(line) / LINE_LENGTH, 1), 0.0)
+            taken.append(line)
+        return "".join(taken)
+
+
 class OutputEcho:
     """Writes the output of the tasks of one call to the current `sys.stdout` and `sys.stderr`.
 
-    In notebooks, it also shows figures and tables; for widgets, see `live_bars`. Equal text
-    appears only once.
-    Several threads may use it.
+    In notebooks, it also shows figures and tables; for widgets, see `LiveEcho`. Equal text
+    appears only once. Several threads may use it.
 
     Parameters
     ----------
     has_headings
         Whether to write something like ``[stderr:0]`` in front of the output of a task.
+    is_only_copy
+        Whether the output cannot be fetched later. Equal text is repeated then, and a file or
+        pipe gets all of it.
     """
 
-    def __init__(self, *, has_headings: bool) -> None:
+    def __init__(self, *, has_headings: bool, is_only_copy: bool = False) -> None:
         self._has_headings = has_headings
+        self._is_only_copy = is_only_copy
         self._forget()
 
     def _forget(self) -> None:
-        self._shown: set[tuple[str, str]] = set()
-        self._lines_left = {"stdout": LINES_MAX, "stderr": LINES_MAX}
+        self._shown: set[tuple[str, int, int]] = set()  # stream, offset and hash of each text
+        self._allowances = {kind: _Allowance() for kind in KINDS}
         self._displays_left = DISPLAYS_MAX
-        self._equal_count = 0  # tasks whose output had appeared before
-        self._cut: dict[TaskId, str] = {}  # the first task with omitted output, and the stream
-        self._cut_count = 0
+        self._equal: set[TaskId] = set()  # tasks whose output had appeared before
+        self._cut: dict[TaskId, str] = {}  # tasks with omitted output, and its kind
+        self._more_cut_count = 0
 
     def add(self, submission: Submission, index: int) -> None:
         """Write the output of a task that has ended, unless equal text has appeared."""
@@ -56,67 +90,66 @@ class OutputEcho:
         self, task_id: TaskId, engine_id: EngineId | None, outputs: Outputs
     ) -> None:
         """Write the output of a task, unless equal text has appeared."""
-        is_equal, cut = False, ""  # the first kind of output that is incomplete
-        stdout, stderr = outputs.shown or (outputs.stdout, outputs.stderr)
-        for kind, text in (("stdout", stdout), ("stderr", stderr)):
-            if not text:
-                continue
-            if (kind, text) in self._shown:
-                is_equal = True
-                continue
-            heading = f"[{kind}:{engine_id}] " if self._has_headings else ""
-            if not self._write(kind, heading, text):
-                cut = cut or kind
-        if self._has_left_out_displays(engine_id, outputs) or cut:
-            self.leave_out(task_id, 1, cut or "outputs")
-        self._equal_count += is_equal
+        texts = outputs.shown or (outputs.stdout, outputs.stderr)
+        for kind, text in zip(KINDS, texts, strict=True):
+            self.add_text(task_id, engine_id, kind, text)
+        if outputs.displays and is_notebook():
+            self.add_displays(task_id, engine_id, msgspec.msgpack.decode(outputs.displays))
 
-    def _has_left_out_displays(self, engine_id: EngineId | None, outputs: Outputs) -> bool:
-        """Show the displays of a task in a notebook; return whether there were too many."""
-        if not outputs.displays or not is_notebook():
-            return False
-        displays = [
-            display
-            for display in msgspec.msgpack.decode(outputs.displays)
-            if WIDGET_VIEW not in display["data"]
-        ]
+    def add_text(
+        self, task_id: TaskId, engine_id: EngineId | None, kind: str, text: str, offset: int = 0
+    ) -> None:
+        """Write what a task has written to a stream, after `offset` earlier characters."""
+        if not text:
+            return
+        key = (kind, offset, hash(text))
+        if key in self._shown:
+            self._equal.add(task_id)
+            return
+        is_limited = not self._is_only_copy or is_notebook() or streams.is_terminal(kind)
+        part = self._allowances[kind].take(text) if is_limited else text
+        if len(part) < len(text):
+            self._cut.setdefault(task_id, kind)
+        if part:
+            if not self._is_only_copy:
+                self._shown.add(key)
+            heading = f"[{kind}:{engine_id}] " if self._has_headings else ""
+            write_safely(kind, heading + part + "\n" * (not part.endswith("\n")))
+
+    def add_displays(
+        self, task_id: TaskId, engine_id: EngineId | None, displays: Sequence[Mapping[str, Any]]
+    ) -> None:
+        """Show the figures and tables of a task in a notebook."""
+        displays = [display for display in displays if WIDGET_VIEW not in display["data"]]
         heading = f"[output:{engine_id}] " if self._has_headings else ""
         for display in displays[: self._displays_left]:
             show_bundle(display["data"], heading)
-        is_cut = len(displays) > self._displays_left
+        if len(displays) > self._displays_left:
+            self._cut.setdefault(task_id, "outputs")
         self._displays_left = max(self._displays_left - len(displays), 0)
-        return is_cut
 
-    def leave_out(self, task_id: TaskId, count: int, kind: str = "stdout") -> None:
+    def leave_out(self, task_id: TaskId, count: int) -> None:
         """Record that the output of `count` tasks, one of them `task_id`, is not available."""
-        self._cut = self._cut or {task_id: kind}
-        self._cut_count += count
-
-    def _write(self, kind: str, heading: str, text: str) -> bool:
-        """Write as much of a string as the limit allows; return whether that is all of it."""
-        lines_left = self._lines_left[kind]
-        if not lines_left:
-            return False
-        lines = text.splitlines(keepends=True)
-        part = "".join(lines[:lines_left])[:CHARACTERS_MAX]
-        self._lines_left[kind] = max(lines_left - len(lines), 0)
-        self._shown.add((kind, text))
-        write_safely(kind, heading + part + "\n" * (not part.endswith("\n")))
-        return len(part) == len(text)
+        self._more_cut_count += count - (task_id not in self._cut)
+        self._cut.setdefault(task_id, "stdout")
 
     def finish(self) -> None:
         """Report how much was omitted, and reset for the next call."""
-        if self._equal_count:
-            tasks = counted(self._equal_count, "more task")
+        if self._equal:
+            tasks = counted(len(self._equal), "more task")
             write_safely("stderr", f"(The output of {tasks} was the same.)\n")
-        for task_id, kind in self._cut.items():
-            tasks = counted(self._cut_count, "task")
-            write_safely(
-                "stderr",
-                f"(Not all output of {tasks} is shown. To see all that a task has written, use"
-                f" its id: rc.get_result({task_id!r}).{kind})\n",
-            )
+        if self._cut:
+            tasks = counted(len(self._cut) + self._more_cut_count, "task")
+            remedy = self._remedy(*next(iter(self._cut.items())))
+            write_safely("stderr", f"(Not all output of {tasks} is shown. {remedy})\n")
         self._forget()
+
+    def _remedy(self, task_id: TaskId, kind: str) -> str:
+        if self._is_only_copy:
+            return "To keep all of it, return it or write it to a file."
+        return (
+            f"To see all that a task has written, use its id: rc.get_result({task_id!r}).{kind}"
+        )
 
 
 def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> None:

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Self
 
 from parallelz.client.results.output.display import KINDS, HeadedWriter
-from parallelz.client.results.output.live_bars import live_lines
+from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
 from parallelz.client.results.task_group import Place, submissions_of, watching
 from parallelz.client.wire.callbacks import CallbackThread

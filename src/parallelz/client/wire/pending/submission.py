@@ -260,6 +260,12 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             if (answer := answers[index]) is not None:
                 yield index, answer
 
+    def notable_indices(self, start: int) -> list[int]:
+        """Return the indices of the same, in order of arrival, without the first `start`."""
+        if self.unsliced is not None:
+            return self.unsliced[start:]
+        return [] if start or self.answer is None else [0]
+
     @property
     def answers(self) -> Sequence[Answer | None]:
         """One per task. None: the task has not ended."""
@@ -314,8 +320,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if self.several is None or self.unsliced is None:
             self.answer = answer
         else:
-            self.unsliced.append(index)
             self.several[index] = answer
+            self.unsliced.append(index)
         self.pending_count -= 1
         if not self.pending_count:
             self.definitions = ()

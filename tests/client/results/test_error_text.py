@@ -1,12 +1,12 @@
-"""What IPython shows when calls have failed."""
+"""What terminals and notebooks show when calls have failed."""
 
 from __future__ import annotations
 
 import os
 
 from parallelz import CompositeError, EngineError, RemoteError
-from parallelz.client.magics.error_display import remote_traceback
-from parallelz.client.results.failure_table import note_on
+from parallelz.client.results.error_text import remote_traceback
+from parallelz.client.results.failure_table import item_note, note_on
 
 FRAMES = """Traceback (most recent call last):
   File "/home/ada/fit.py", line 3, in misfit
@@ -59,3 +59,11 @@ def test_other_notes_are_kept() -> None:
     error = failure(0, "bad")
     error.add_note("use a copy")
     assert remote_traceback(error, []).endswith("OSError: bad\nuse a copy")
+
+
+def test_the_first_few_items_of_a_cause_are_shown() -> None:
+    errors = [failure(item, "empty") for item in range(9)]
+    for item, error in enumerate(errors):
+        error.add_note(item_note(item, f"'{item}.csv'"))
+    lines = remote_traceback(CompositeError("9 failed", errors), []).splitlines()
+    assert lines[-5:] == ["OSError: empty", *(item_note(k, f"'{k}.csv'") for k in range(4))]

@@ -1,0 +1,300 @@
+"""What you see while you wait for a call: output, the first failure, and a progress bar.
+
+The waiting thread looks for news ten times a second. Nothing is done for each task, so a
+map of a million quiet items costs no more than one of ten.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property, partial
+from typing import Protocol
+
+from parallelz.client.results.debugger import debug_stopped
+from parallelz.client.results.estimate import Estimate
+from parallelz.client.results.failure_table import Summary, failure_line
+from parallelz.client.results.output.display import write_safely
+from parallelz.client.results.output.live_echo import LiveEcho
+from parallelz.client.results.output.live_lines import live_lines
+from parallelz.client.results.task_group import Place, deadline_of, time_left
+from parallelz.client.wire.connection import Connection, Request
+from parallelz.client.wire.pending.submission import Answer, Submission
+from parallelz.errors import RemoteError
+from parallelz.ids import TaskId
+from parallelz.protocol.answers import HAS_BEEN_RUNNING, NO_ENGINES
+from parallelz.protocol.messages import AskState
+from parallelz.protocol.safe_strings import counted
+from parallelz.protocol.states import FAILED, is_failure, state_of
+from parallelz.system import footer
+from parallelz.system.lending import lenders
+
+SHORT_CALL_S = 0.01  # preparing a display would take a noticeable part of a shorter call
+PERIOD_S = 0.1
+
+PATIENCE_S = 1.0
+"""A shorter wait needs no explanation, and no early word about a failure."""
+
+ESTIMATED_COUNT_MAX = 10_000
+"""With more tasks, their rate predicts the end well enough, and costs nothing."""
+
+
+class Tasks(Protocol):
+    """What this module needs of an `AsyncResult`."""
+
+    _connection: Connection
+    _is_single: bool
+    _submission: Submission | None
+    _chunk_lengths: Sequence[int] | None
+
+    @property
+    def _places(self) -> Sequence[Place]: ...
+    @property
+    def progress(self) -> int:
+        """How many items have ended."""
+
+    def __len__(self) -> int: ...
+    def _submissions(self) -> list[Submission]: ...
+    def _is_done(self) -> bool: ...
+    def _names(self) -> str: ...
+    def _failed_items(self, number: int, /) -> range | None: ...
+
+
+def ends_quietly(connection: Connection, call: Submission | None) -> bool:
+    """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output."""
+    if call is None or lenders:  # in a task, the wait would delay lending its engine
+        return False
+    if not connection.wait(lambda: not call.pending_count, SHORT_CALL_S):
+        return False
+    return not call.unsliced if call.answer is None else call.answer.outputs is None
+
+
+class News:
+    """Reads the output and the failures of tasks, each once. It outlasts a `CallDisplay`.
+
+    The parameter is that of `OutputEcho`.
+
+    Attributes
+    ----------
+    states
+        How many of the tasks, or items of chunks, have failed or were aborted.
+    first_failure
+        The number and the answer of the task whose failure has arrived first.
+    is_failure_shown
+        Whether the user needs no word of that failure.
+    """
+
+    def __init__(self, tasks: Tasks, *, is_only_copy: bool = False) -> None:
+        has_headings = not (tasks._is_single or is_only_copy)
+        self.echo = LiveEcho(has_headings=has_headings, is_only_copy=is_only_copy)
+        self.states: Counter[str] = Counter()
+        self.first_failure: tuple[int, Answer] | None = None
+        self.is_failure_shown = False
+        self._picked = tasks._places if tasks._submission is None else None
+        self._read_counts = dict.fromkeys(tasks._submissions(), 0)  # of their notable answers
+
+    def read(self) -> None:
+        """Echo the output that has arrived, and count the failures."""
+        for submission, count in self._read_counts.items():
+            # Then `stream_output`, or a pool, shows it.
+            is_echoed = not submission.live_watchers
+            ended = submission.notable_indices(count)
+            self._read_counts[submission] = count + len(ended)
+            for index in sorted(ended):
+                if (number := self._number_of((submission, index))) is not None:
+                    self._take_end(number, submission.answers[index])
+                    if is_echoed:
+                        self.echo.read((submission, index), is_last=True)
+            for index in sorted(submission.live or ()) if is_echoed else ():
+                place = (submission, index)
+                if submission.is_pending(index) and self._number_of(place) is not None:
+                    self.echo.read(place, is_last=False)
+
+    def _take_end(self, number: int, answer: Answer | None) -> None:
+        assert answer is not None
+        self.states[state_of(answer.status)] += 1
+        if answer.outputs is not None:
+            self.states[FAILED] += answer.outputs.failed_count
+        if self.first_failure is None and is_failure(answer.status):
+            self.first_failure = number, answer
+
+    def _number_of(self, place: Place) -> int | None:
+        """Return the number of a task in the result; None if it belongs to another."""
+        return place[1] if self._picked is None else self._numbers.get(place)
+
+    @cached_property
+    def _numbers(self) -> dict[Place, int]:
+        return {place: number for number, place in enumerate(self._picked or ())}
+
+
+class CallDisplay:
+    """Shows `News` during the waits in a ``with`` block, and the rest at its end.
+
+    Parameters
+    ----------
+    has_bar
+        Whether to show a progress bar.
+    at_failure
+        Called with the number of the first task that fails while others are unfinished.
+        None: say so in a line.
+    """
+
+    def __init__(
+        self,
+        tasks: Tasks,
+        news: News,
+        *,
+        has_bar: bool = False,
+        period_s: float = PERIOD_S,
+        at_failure: Callable[[int], object] | None = None,
+    ) -> None:
+        self._tasks, self._news, self._period_s = tasks, news, period_s
+        self._connection = tasks._connection
+        self._at_failure = at_failure
+        self._lines = live_lines()
+        self._began_s = time.monotonic()
+        self._due_s = self._began_s + period_s
+        self._progress = _Progress(tasks) if has_bar else None
+        self._may_debug = True
+
+    @contextlib.contextmanager
+    def shown(self) -> Iterator[None]:
+        """Show the bar, if there is one, until the end of the block."""
+        with contextlib.ExitStack() as stack:
+            if self._progress is not None:
+                stack.enter_context(self._progress.shown(self._news.states))
+            stack.callback(self._finish)
+            yield
+
+    def _finish(self) -> None:
+        if self._lines is not None:
+            self._lines.show([])
+        with footer.hidden():
+            self._news.read()
+            self._news.echo.finish()
+
+    def wait(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
+        """Wait until `is_done` returns True; return whether it did in time.
+
+        Without a time limit, a task that stops at a breakpoint opens its debugger here.
+        """
+        until_s, stopped = deadline_of(timeout_s), self._connection.debuggers.stopped
+
+        def wants_debugger() -> bool:
+            return bool(stopped) and timeout_s is None and self._may_debug
+
+        while True:
+            if time.monotonic() >= self._due_s:
+                self._update()
+            pause_s = time_left(self._due_s if until_s is None else min(self._due_s, until_s))
+            self._connection.wait(lambda: wants_debugger() or is_done(), pause_s)
+            if is_done():
+                return True
+            if wants_debugger():
+                with footer.hidden():
+                    self._may_debug = debug_stopped(self._connection, self._news.read)
+            elif time_left(until_s) == 0:
+                return False
+
+    def _update(self) -> None:
+        news = self._news
+        news.read()
+        if self._lines is not None:
+            self._lines.show(news.echo.changing_lines())
+        if self._progress is not None:
+            self._progress.update(news.states)
+        if news.first_failure is not None and not news.is_failure_shown:
+            self._take_failure(*news.first_failure)
+        self._due_s = time.monotonic() + self._period_s
+
+    def _take_failure(self, number: int, answer: Answer) -> None:
+        if self._at_failure is not None:
+            self._at_failure(number)
+        elif time.monotonic() - self._began_s >= PATIENCE_S and not self._tasks._is_done():
+            self._news.is_failure_shown = True
+            items = self._tasks._failed_items(number)
+            write_safely("stderr", f"{failure_line(self._tasks._names(), items, answer)}\n")
+
+
+class _Progress:
+    """Keeps the bar of a result up to date."""
+
+    def __init__(self, tasks: Tasks) -> None:
+        from parallelz.client.results.progress import Bar
+
+        self._tasks, self._connection = tasks, tasks._connection
+        self._bar = Bar(len(tasks), "task", tasks._names(), done=tasks.progress)
+        self._estimate: Estimate | None = None
+        self._changed_s = time.monotonic()  # of the last progress or question
+        self._question: Request | None = None
+
+    @contextlib.contextmanager
+    def shown(self, states: Counter[str]) -> Iterator[None]:
+        tasks = self._tasks
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self._bar)
+            if len(tasks._places) <= ESTIMATED_COUNT_MAX:
+                self._estimate = Estimate(self._connection, tasks._places, tasks._chunk_lengths)
+                stack.callback(self._estimate.close)
+            stack.callback(self._drop_question)
+            stack.callback(partial(self._count, states))
+            yield
+
+    def update(self, states: Counter[str]) -> None:
+        self._count(states)
+        self._explain()
+        self._bar.show()
+
+    def _count(self, states: Counter[str]) -> None:
+        bar, done = self._bar, self._tasks.progress
+        if done != bar.done:
+            bar.done, bar.reason, self._changed_s = done, "", time.monotonic()
+            self._drop_question()
+        bar.setbacks = ", ".join(Summary(0, 0, states, "").setbacks())
+        bar.has_failed = states[FAILED] > 0
+        bar.left_s = None if self._estimate is None else self._estimate.left_s()
+
+    def _drop_question(self) -> None:
+        if self._question is not None:
+            self._question.drop()
+            self._question = None
+
+    def _explain(self) -> None:
+        """While the bar stands still, ask the controller why, without waiting for it."""
+        if self._question is None:
+            if time.monotonic() - self._changed_s >= PATIENCE_S:
+                self._changed_s = time.monotonic()
+                self._ask()
+        elif self._question.is_answered():
+            question, self._question = self._question, None
+            with contextlib.suppress(RemoteError):
+                self._bar.reason = self._reason(*question.take(list[str]))
+
+    def _ask(self) -> None:
+        for submission in self._tasks._submissions():
+            for number in submission.pending_numbers():
+                asked = [submission.task_id(number - submission.first_number)]
+                self._question = self._connection.ask(partial(_why, asked))
+                return
+
+    def _reason(self, sentence: str) -> str:
+        """Return what to show, given why the first unfinished task has not ended."""
+        if not sentence or HAS_BEEN_RUNNING in sentence:
+            return ""
+        if sentence.endswith(NO_ENGINES) and (cause := self._connection.why_no_engines()):
+            return f"{sentence}. {cause}"
+        ours = {each for each in self._tasks._submissions() if each.pending_count}
+        first_number = min((each.first_number for each in ours), default=0)
+        awaited = self._connection.ledger.awaited.submissions()
+        if count := sum(k.pending_count for k in awaited if k.first_number < first_number):
+            return (
+                f"{sentence}. You have {counted(count, 'unfinished task')} from earlier calls."
+                " To end all your tasks, interrupt this wait and call rc.cancel()"
+            )
+        return sentence
+
+
+def _why(task_ids: list[TaskId], request_id: int) -> AskState:
+    return AskState(request_id, "why", task_ids)

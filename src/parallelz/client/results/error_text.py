@@ -1,0 +1,120 @@
+"""Describes a failed call for terminals and notebooks: each cause once, at the user's lines."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import traceback
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from parallelz.client.results.failure_table import is_item_note, items_in, numbers_text
+from parallelz.errors import (
+    CompositeError,
+    Failure,
+    RemoteError,
+    rendered_traceback,
+    users_frames,
+)
+from parallelz.protocol.states import Cause, cause_of, group_failures
+from parallelz.serialize.modules.files import is_own_file
+
+OTHER_MESSAGES_MAX = 3  # below the traceback of a cause
+
+_FRAME = re.compile(r'(^  File "[^"\n]+", line \d+.*\n(?:(?:    |  \[Previous ).*\n)*)', re.M)
+_PACKAGE = re.compile(r"(?:site|dist)-packages[/\\](\w+)")
+
+
+def error_text(error: RemoteError) -> str:
+    """Return the traceback of an error that has been raised."""
+    behind = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    if behind is not None and behind.__traceback__ is not None:
+        return "\n".join(rendered_traceback(error))  # an error of this process led to it
+    return remote_traceback(error, users_frames(traceback.extract_tb(error.__traceback__)))
+
+
+class _FailedCall(NamedTuple):
+    function: str
+    engine_id: int | None
+    items: range | None
+    entry: Failure
+    notes: list[str]
+
+    def cause(self) -> Cause:
+        return cause_of(self.function, self.entry.ename, self.entry.evalue)
+
+
+def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSummary]) -> str:
+    """Return the lines of the call, followed by those of each cause on the engines."""
+    is_group = isinstance(error, CompositeError)
+    errors = error.failures if isinstance(error, CompositeError) else [error]
+    groups = list(group_failures(map(_failure_of, errors), _FailedCall.cause).values())
+    parts = []
+    if own_frames:
+        lines = traceback.format_list(list(own_frames))
+        parts.append(f"Traceback (most recent call last):\n{''.join(lines)}".rstrip())
+    if is_group:
+        parts.append("\n".join([f"CompositeError: {error.evalue}", *error.__notes__]))
+    parts += ["\n".join(_lines_of(group)) for group in groups[: CompositeError.tb_limit]]
+    if rest := groups[CompositeError.tb_limit :]:
+        parts.append(f"... and {sum(map(len, rest))} more with other causes")
+    return "\n\n".join(parts)
+
+
+def _failure_of(error: Exception) -> _FailedCall:
+    notes: list[str] = getattr(error, "__notes__", [])
+    items = next(filter(None, map(items_in, notes)), None)
+    entry = Failure.of(error)
+    text, info = entry.traceback, entry.engine_info or {}
+    notes = [k for k in notes if items_in(k) is None and not (text and text.rstrip() in k)]
+    engine_id = error.engine_id if isinstance(error, RemoteError) else None
+    return _FailedCall(str(info.get("method", "")), engine_id, items, entry, notes)
+
+
+def _lines_of(group: Sequence[_FailedCall]) -> Iterator[str]:
+    first = group[0]
+    yield f"{first.function or 'The call'} failed{_where(group)}:"
+    yield _without_libraries(first.entry.traceback).rstrip() or first.entry.summary
+    yield from first.notes
+    for other in group[1 : 1 + OTHER_MESSAGES_MAX]:
+        if other.entry.evalue != first.entry.evalue:
+            yield f"Also{_where([other])}: {other.entry.summary}"
+        yield from filter(is_item_note, other.notes)
+    rest = group[1 + OTHER_MESSAGES_MAX :]
+    if any(each.entry.evalue != first.entry.evalue for each in rest):
+        yield f"... and {len(rest)} more like these"
+
+
+def _where(group: Sequence[_FailedCall]) -> str:
+    """Return a phrase such as `` for items 1, 3 on engine 0``."""
+    items = [each.items for each in group if each.items]
+    ids = sorted({each.engine_id for each in group if each.engine_id is not None})
+    engines = [range(each, each + 1) for each in ids]
+    return "".join(
+        f" {noun}{'s' if sum(map(len, numbers)) > 1 else ''} {numbers_text(numbers)}"
+        for noun, numbers in (("for item", items), ("on engine", engines))
+        if numbers
+    )
+
+
+def _without_libraries(text: str) -> str:
+    """Replace each run of frames in installed packages by one line."""
+    parts = []
+    pieces = filter(None, _FRAME.split(text))
+    for is_library, run in itertools.groupby(pieces, _is_library_frame):
+        frames = list(run)
+        if is_library and len(frames) > 1:
+            packages = dict.fromkeys(_PACKAGE.findall("".join(frames)))
+            where = ", ".join(packages) or "libraries"
+            frames = [f"  [{len(frames)} frames in {where}; print_traceback() shows them]\n"]
+        parts += frames
+    return "".join(parts)
+
+
+def _is_library_frame(piece: str) -> bool:
+    if not _FRAME.fullmatch(piece):
+        return False
+    file = piece.split('"')[1]
+    if file.endswith(".py"):
+        return not is_own_file(file)
+    return file.endswith((".pyx", ".pxi")) or file.startswith("<frozen ")

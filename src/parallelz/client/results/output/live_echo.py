@@ -1,0 +1,93 @@
+"""Echoes the output of tasks while they run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from parallelz.client.results.output.display import (
+    KINDS,
+    WIDGET_VIEW,
+    HeadedWriter,
+    show_bundle,
+    write_safely,
+)
+from parallelz.client.results.output.echo import OutputEcho
+from parallelz.client.results.output.reader import NOTHING, OutputReader
+from parallelz.client.results.task_group import Place
+from parallelz.ids import NOWHERE, EngineId
+from parallelz.ipython_shell import is_notebook
+
+WIDGETS_COUNT_MAX = 20
+"""How many widgets of tasks one call displays."""
+
+
+class _Task:
+    """What has been read of the output of one task."""
+
+    def __init__(self, place: Place) -> None:
+        self.reader = OutputReader(place)
+        self.engine_id: EngineId = NOWHERE
+        self.offsets = dict.fromkeys(KINDS, 0)  # how much of each stream was passed on
+        self.rests = dict.fromkeys(KINDS, "")  # the beginnings of unfinished lines
+        self.changing = ("", "")
+        self.displays: dict[int, dict[str, Any]] = {}  # by their places
+
+
+class LiveEcho:
+    """Passes whole lines and widgets on at once, and figures when their task has ended.
+
+    The parameters are those of `OutputEcho`.
+    """
+
+    def __init__(self, *, has_headings: bool, is_only_copy: bool = False) -> None:
+        self._echo = OutputEcho(has_headings=has_headings, is_only_copy=is_only_copy)
+        self._writer = HeadedWriter(has_headings=has_headings)
+        self._tasks: dict[Place, _Task] = {}  # that may have more output
+        self._widget_count = 0
+
+    def read(self, place: Place, *, is_last: bool) -> None:
+        """Show the new output of a task; with `is_last`, also an unfinished line."""
+        task = self._tasks.get(place) or self._tasks.setdefault(place, _Task(place))
+        task_id = place[0].task_id(place[1])
+        if (new := task.reader.read()) is not None:
+            task.engine_id, task.changing = new.engine_id, new.changing
+            for kind, more in zip(KINDS, new.texts, strict=True):
+                text = task.rests[kind] + more
+                end = len(text) if is_last else text.rfind("\n") + 1
+                self._echo.add_text(
+                    task_id, new.engine_id, kind, text[:end], task.offsets[kind]
+                )
+                task.offsets[kind] += end
+                task.rests[kind] = text[end:]
+            for number, display in new.displays if is_notebook() else ():
+                if number not in task.displays and WIDGET_VIEW in display["data"]:
+                    self._show_widget(display)
+                task.displays[number] = display
+        if is_last:
+            del self._tasks[place]
+            displays = [each for each in task.displays.values() if each is not NOTHING]
+            self._echo.add_displays(task_id, task.engine_id, displays)
+
+    def _show_widget(self, display: dict[str, Any]) -> None:
+        self._widget_count += 1
+        if self._widget_count <= WIDGETS_COUNT_MAX:
+            show_bundle(display["data"], "")
+
+    def changing_lines(self) -> list[str]:
+        """Return the progress bars and the unfinished lines of the running tasks."""
+        lines = []
+        for task in sorted(self._tasks.values(), key=lambda each: each.engine_id):
+            stdout, stderr = map(str.__add__, task.rests.values(), task.changing)
+            lines += self._writer.changing_lines(task.engine_id, (stdout, stderr))
+        return lines
+
+    def finish(self) -> None:
+        """Report how much was omitted."""
+        self._echo.finish()
+        if (left_out := self._widget_count - WIDGETS_COUNT_MAX) > 0:
+            write_safely(
+                "stderr",
+                f"({left_out} more widgets of these tasks are not shown. For progress bars"
+                " in many tasks, use tqdm.auto: they take less space.)\n",
+            )
+        self._widget_count = 0

@@ -1,0 +1,149 @@
+"""Tells type checkers that the results of a balanced view are what the function returns.
+
+Those of a direct view depend on its number of engines. Only type checkers import this module.
+"""
+
+# ruff: noqa: ANN401, D102 - `View` has the docstrings
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from typing import Any, Literal, SupportsIndex, TypedDict, TypeVar, Unpack, overload
+
+from parallelz.client.cache.calls import CacheChoice
+from parallelz.client.maps.imap import MaxOutstanding
+from parallelz.client.maps.seeds import Seed
+from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.client.views.view import View
+from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.store.tags import TagValue
+
+R = TypeVar("R")
+
+
+class MapKeywords(TypedDict, total=False):
+    """The keywords of maps that do not change the type of their result."""
+
+    bound: bool | None
+    chunksize: SupportsIndex | None
+    ordered: bool
+    fail_fast: bool
+    label: str | None
+    tags: Mapping[str, TagValue] | None
+    seed: Seed | None
+    cache: CacheChoice | None
+    save_as: str | None
+    strict: bool | None
+    track: object
+
+
+class MapSyncKeywords(MapKeywords, total=False):
+    """Those of `View.map_sync`."""
+
+    max_outstanding: MaxOutstanding | None
+    progress: bool
+
+
+class MapAsyncKeywords(MapKeywords, total=False):
+    """Those of `View.map_async`."""
+
+    keep: bool | None
+
+
+class TypedView(View):
+    """A view whose calls run on one engine each."""
+
+    @overload
+    def apply_sync(
+        self, f: Callable[..., Coroutine[Any, Any, R]], /, *args: object, **kwargs: object
+    ) -> R: ...
+
+    @overload
+    def apply_sync(self, f: Callable[..., R], /, *args: object, **kwargs: object) -> R: ...
+
+    @overload
+    def apply_sync(self, f: UserFunction, /, *args: object, **kwargs: object) -> Any: ...
+
+    def apply_sync(self, *args: Any, **kwargs: Any) -> Any: ...
+
+    @overload
+    def apply_async(
+        self, f: Callable[..., Coroutine[Any, Any, R]], /, *args: object, **kwargs: object
+    ) -> AsyncResult[R]: ...
+
+    @overload
+    def apply_async(
+        self, f: Callable[..., R], /, *args: object, **kwargs: object
+    ) -> AsyncResult[R]: ...
+
+    @overload
+    def apply_async(
+        self, f: UserFunction, /, *args: object, **kwargs: object
+    ) -> AsyncResult[Any]: ...
+
+    def apply_async(self, *args: Any, **kwargs: Any) -> Any: ...
+
+    @overload
+    def map_sync(
+        self,
+        f: Callable[..., Coroutine[Any, Any, R]],
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: Literal[False] = False,
+        **keywords: Unpack[MapSyncKeywords],
+    ) -> list[R]: ...
+
+    @overload
+    def map_sync(
+        self,
+        f: Callable[..., R],
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: Literal[False] = False,
+        **keywords: Unpack[MapSyncKeywords],
+    ) -> list[R]: ...
+
+    @overload
+    def map_sync(
+        self,
+        f: UserFunction,
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: bool = False,
+        **keywords: Unpack[MapSyncKeywords],
+    ) -> list[Any]: ...
+
+    def map_sync(self, *args: Any, **kwargs: Any) -> Any: ...
+
+    @overload
+    def map_async(
+        self,
+        f: Callable[..., Coroutine[Any, Any, R]],
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: Literal[False] = False,
+        **keywords: Unpack[MapAsyncKeywords],
+    ) -> AsyncMapResult[R]: ...
+
+    @overload
+    def map_async(
+        self,
+        f: Callable[..., R],
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: Literal[False] = False,
+        **keywords: Unpack[MapAsyncKeywords],
+    ) -> AsyncMapResult[R]: ...
+
+    @overload
+    def map_async(
+        self,
+        f: UserFunction,
+        /,
+        *sequences: Iterable[object],
+        return_exceptions: bool = False,
+        **keywords: Unpack[MapAsyncKeywords],
+    ) -> AsyncMapResult[Any]: ...
+
+    def map_async(self, *args: Any, **kwargs: Any) -> Any: ...
