@@ -515,7 +515,7 @@ class AsyncResult(Future[R]):
         ValueError
             If an engine ran more than one of the tasks.
         """
-        result = self.get(timeout)
+        result: ResultValue = self.get(timeout)
         return by_engine(self._all_metadata(), [result] if self._is_single else result)
 
     @property
