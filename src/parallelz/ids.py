@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NewType
 
 TaskId = NewType("TaskId", str)
@@ -17,6 +17,9 @@ NOWHERE = EngineId(-1)
 
 SessionId = NewType("SessionId", str)
 """One life of a peer: a client, an engine, a supervisor or the recorder."""
+
+TaskSpan = tuple[SessionId, int, int]
+"""Consecutive tasks: their client, the first number, and the one after the last."""
 
 Digest = NewType("Digest", bytes)
 """The hash of a function's definition."""
@@ -84,6 +87,29 @@ def parse_task_id(text: str) -> tuple[SessionId, int] | None:
     if not (digits.isascii() and digits.isdecimal()):
         return None
     return SessionId(session_id), int(digits)
+
+
+def spans_of(tasks: Iterable[TaskId | TaskSpan]) -> Iterator[TaskSpan]:
+    """Combine tasks that follow each other into spans, and skip what is not a task id.
+
+    >>> [*spans_of(["a-1", "a-2", ("a", 3, 9), "b-9"])]
+    [('a', 1, 9), ('b', 9, 10)]
+    """
+    session_id, first, end = SessionId(""), 0, 0
+    for each in tasks:
+        if isinstance(each, tuple):
+            start, next_end = each[:2], each[2]
+        elif (parsed := parse_task_id(each)) is not None:
+            start, next_end = parsed, parsed[1] + 1
+        else:
+            continue
+        if start != (session_id, end):
+            if first < end:
+                yield session_id, first, end
+            session_id, first = start
+        end = next_end
+    if first < end:
+        yield session_id, first, end
 
 
 def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:

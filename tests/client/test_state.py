@@ -14,7 +14,7 @@ from helpers_script import Said, scripted
 
 from parallelz import Client, LoadBalancedView, QueueFull, TaskAborted
 from parallelz.client.state import Reasons
-from parallelz.ids import EngineId, TaskId
+from parallelz.ids import EngineId, TaskId, spans_of, task_id_of
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.messages import (
     AskHistory,
@@ -56,6 +56,11 @@ def answer(message: Message) -> list[Said]:
             return reply(message, None)
         case _:
             return []
+
+
+def ids_in(order):
+    spans = spans_of(order.task_ids)
+    return [task_id_of(client, n) for client, first, end in spans for n in range(first, end)]
 
 
 NOTHING = {
@@ -151,7 +156,7 @@ def test_cancel_names_the_tasks_and_the_grace() -> None:
         lv.cancel(second, grace=0)
         assert second.cancel(grace=1)
         told = [message for message, _ in controller.wait_for(CancelTasks, 4)]
-        assert [(message.task_ids, message.grace_s) for message in told] == [  # type: ignore[attr-defined]
+        assert [(ids_in(message), message.grace_s) for message in told] == [
             (first.msg_ids, 2.0),
             ([*first.msg_ids, *second.msg_ids], 0.5),
             (second.msg_ids, 0.0),
@@ -178,7 +183,7 @@ def test_cancel_says_whether_it_ended_a_task_of_a_map_that_is_partly_finished(
     def end_at_once(message: Message) -> list[Said]:
         if not isinstance(message, CancelTasks):
             return []
-        ends = [TaskEnded(task_id, status, EngineId(0)) for task_id in message.task_ids]
+        ends = [TaskEnded(task_id, status, EngineId(0)) for task_id in ids_in(message)]
         return [*((end, ()) for end in ends), *reply(message, None)]
 
     with scripted(end_at_once) as (rc, controller):

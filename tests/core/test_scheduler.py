@@ -612,18 +612,6 @@ def test_nothing_is_placed_before_every_recall_is_answered() -> None:
     assert placed(play(dropped([3]), engine_session(0))) == [(4, 0)]
 
 
-def test_the_time_to_cancel_a_long_map_is_not_part_of_the_grace() -> None:
-    play = Play(1)
-    play(submit(0))
-    play.finish(0, 0, duration_s=1e-6)
-    play(submit_map(1, 16_000))
-    play(CancelTasks(1, [task(number) for number in range(1, 16_001)], 0.5))
-    play.now_s += 1.0
-    assert not [a for a in play(Tick(), NOBODY) if isinstance(a, KillEngine)]
-    play.now_s += 1.5
-    assert [a.engine_id for a in play(Tick(), NOBODY) if isinstance(a, KillEngine)] == [0]
-
-
 def test_engine_is_not_killed_for_a_cancelled_task_that_it_does_not_run() -> None:
     play = Play(1)
     play(submit(0))

@@ -16,11 +16,18 @@ from helpers_core import (
     submit_map,
     task,
 )
+from hypothesis import given
+from hypothesis import strategies as st
 
-from parallelz.core.events import ClientForgotten
+from parallelz.core.events import ClientForgotten, EndBatch, StopTask
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import EngineId, SessionId
-from parallelz.protocol.messages import AbortTasks, CancelTasks
+from parallelz.protocol.messages import (
+    AbortTasks,
+    CancelTasks,
+    SubmitMap,
+    TaskOptions,
+)
 
 
 def scheduler() -> Scheduler:
@@ -67,13 +74,14 @@ def test_an_order_is_forgotten_when_all_that_it_is_for_has_come() -> None:
     assert not core.intake.early_stops
 
 
-def test_only_tasks_that_an_order_may_be_for_are_taken_in_one_by_one() -> None:
+def test_only_tasks_that_an_order_tells_apart_are_taken_in_one_by_one() -> None:
     core = scheduler()
     core.handle(AbortTasks(1, None, number_end=5), ME, 1.0)
     core.handle(AbortTasks(2, [task(9)]), ME, 1.0)
     assert not core.intake.takes_whole(submit_map(4, 2), ME)
     assert not core.intake.takes_whole(submit_map(8, 2), ME)
     assert core.intake.takes_whole(submit_map(5, 4), ME)
+    assert core.intake.takes_whole(submit_map(0, 5), ME)
     assert core.intake.takes_whole(submit_map(0, 20), SessionId("somebody else"))
 
 
@@ -142,3 +150,46 @@ def test_what_started_in_the_place_of_an_aborted_task_does_not_start_again() -> 
     core.handle(finish(0), engine_session(0), 2.0)
     lost = core.handle(lose(0, started_count=2), engine_session(0), 3.0)
     assert ended(lost) == [(1, "aborted"), (2, "engine-lost")]
+
+
+def test_a_cancelled_map_ends_by_batches_whether_it_has_arrived_or_not() -> None:
+    core = Scheduler()
+    core.handle(submit_map(0, 3000), ME, 1.0)
+    actions = core.handle(CancelTasks(1, [(ME, 0, 6000)], 1.0), ME, 2.0)
+    actions += core.handle(submit_map(3000, 3000), ME, 3.0)
+    ends = [(a.number, a.count, a.status) for a in actions if isinstance(a, EndBatch)]
+    assert ends == [(0, 3000, "aborted"), (3000, 3000, "aborted")]
+    assert not core.intake.early_stops
+
+
+@given(
+    spans=st.lists(st.tuples(st.integers(1000, 1050), st.integers(1, 30)), max_size=4),
+    arrived_count=st.integers(0, 5),
+)
+def test_an_order_ends_exactly_its_tasks_once(spans, arrived_count) -> None:
+    core = Scheduler()
+    order = AbortTasks(1, [(ME, first, first + count) for first, count in spans])
+    maps = [submit_map(first, 16) for first in range(1000, 1080, 16)]
+    events = [*maps[:arrived_count], order, *maps[arrived_count:]]
+    actions = [action for event in events for action in core.handle(event, ME, 1.0)]
+    numbers = {n for first, count in spans for n in range(first, first + count)}
+    assert sorted(ended(actions)) == [(n, "aborted") for n in sorted(numbers)]
+    assert not core.intake.early_stops
+
+
+def test_dependents_learn_that_a_task_of_a_batch_was_aborted() -> None:
+    core = Scheduler()
+    core.handle(SubmitMap(0, b"f", 0.0, [b""] * 10, TaskOptions(label="fit")), ME, 1.0)
+    core.handle(submit(10, after=[3]), ME, 1.0)
+    actions = core.handle(AbortTasks(1, [(ME, 0, 10)]), ME, 2.0)
+    actions += core.handle(submit(11, after=[3]), ME, 3.0)
+    errors = [a.error.evalue for a in actions if isinstance(a, EndBatch) and a.error]
+    assert len(errors) == 2
+    assert set(errors) == {f"it depends on 'fit' ({task(3)}), which was aborted"}
+
+
+def test_the_grace_is_the_same_for_a_long_map() -> None:
+    core = scheduler()
+    core.handle(submit_map(0, 16_000), ME, 1.0)
+    actions = core.handle(CancelTasks(1, [(ME, 0, 16_000)], 0.5), ME, 2.0)
+    assert {a.grace_s for a in actions if isinstance(a, StopTask)} == {0.5}

@@ -14,7 +14,7 @@ from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
 from parallelz.client.results.task_group import all_of, deadline_of, limit_of, time_left
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import statuses_of
-from parallelz.ids import TaskId, parse_task_id, task_id_of
+from parallelz.ids import TaskId, parse_task_id, spans_of, task_id_of
 from parallelz.options.values import integer_of
 from parallelz.protocol.messages import AbortTasks, CancelTasks
 
@@ -124,18 +124,17 @@ def is_one(jobs: object, task_ids: Sequence[TaskId]) -> bool:
 
 def abort(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
     """Abort tasks that have not started; see `Client.abort`."""
-    task_ids = None if jobs is None else ids_to_end(connection, jobs)
+    spans = None if jobs is None else [*spans_of(ids_to_end(connection, jobs))]
     engine_ids = None if targets is None else resolve_to_list(connection, targets)
-    if task_ids is None or task_ids:
+    if spans is None or spans:
         end = connection.submitted_count
-        connection.answer_to(lambda number: AbortTasks(number, task_ids, engine_ids, end))
+        connection.answer_to(lambda number: AbortTasks(number, spans, engine_ids, end))
 
 
 def cancel(connection: Connection, jobs: Jobs, grace_s: float) -> None:
     """Cancel tasks, including running ones; see `Client.cancel`."""
-    task_ids = ids_to_end(connection, jobs)
-    if task_ids:
-        connection.answer_to(lambda number: CancelTasks(number, task_ids, grace_s))
+    if spans := [*spans_of(ids_to_end(connection, jobs))]:
+        connection.answer_to(lambda number: CancelTasks(number, spans, grace_s))
 
 
 # -- waiting ------------------------------------------------------------------------------

@@ -74,7 +74,21 @@ class FinalAnswers:
                 if (task_id := task_id_of(client_id, number)) in self._inputs.wanted:
                     result = KeptResult(*payload_of(items[place], finished.head))
                     self._inputs.offer(task_id, result)
-        engine = self._sessions.by_engine.get(engine_id)
+        self._save_batch(client_id, ended, frames)
+
+    def of_aborted(self, action: EndBatch) -> None:
+        """Answer the client for tasks that were aborted while they waited."""
+        times_s, data = [0.0] * action.count, [b""] * action.count
+        retries = max(action.run_count - 1, 0)
+        ended = BatchEnded(
+            action.number, action.engine_id, times_s, times_s, data, retries, status="aborted"
+        )
+        self._save_batch(action.session_id, ended, ())
+
+    def _save_batch(
+        self, client_id: SessionId, ended: BatchEnded, frames: Sequence[Buffer]
+    ) -> None:
+        engine = self._sessions.by_engine.get(ended.engine_id)
         if self._saving.ending:
             pass_on = partial(self._pass_on_batch, client_id, ended, frames, engine)
             self._saving.save(ends_in(client_id, ended, frames), engine, pass_on)

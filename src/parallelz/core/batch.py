@@ -88,8 +88,8 @@ class Batch(msgspec.Struct, eq=False):
         return self.name_of(self.id)
 
     def name_of(self, task_id: TaskId) -> str:
-        """Return how messages name one of the tasks: by its label, if any, and its id."""
-        return f"{self.label!r} ({task_id})" if self.label else task_id
+        """Return how messages name one of the tasks."""
+        return task_name(self.label, task_id)
 
     def task_ids(self) -> list[TaskId]:
         """Return the ids of all tasks."""
@@ -195,3 +195,8 @@ class Chain:
             behind.before = before
         batch.chain = batch.before = batch.behind = None
         self.count -= batch.count
+
+
+def task_name(label: str, task_id: TaskId) -> str:
+    """Return how messages name a task: by its label, if any, and its id."""
+    return f"{label!r} ({task_id})" if label else task_id

@@ -408,12 +408,25 @@ class Board:
                 batch.first_error,
             )
         )
-        if not ok:
+        if status == "aborted" and count > 1:
+            self._note_abort(batch, engine_id)
+        elif not ok:
             self._note_failures(batch, status, engine_id, error or raised, root)
         elif awaited := self.waits.by_task:
             for task_id in (batch.id,) if count == 1 else batch.task_ids():
                 if task_id in awaited:
                     self._news.append((task_id, News(task_id, HOW["ok"], ok, engine_id)))
+
+    def _note_abort(self, batch: Batch, engine_id: EngineId) -> None:
+        """Keep the end of an aborted batch for its dependents, without an entry per task."""
+        if (ended := self.ended.get(batch.session_id)) is not None:
+            ended.aborted.append((range(batch.number, batch.end), batch.label))
+        awaited = self.waits.by_task
+        for task_id in batch.task_ids() if awaited else ():
+            if task_id in awaited:
+                name = batch.name_of(task_id)
+                news = News(name, HOW["aborted"], ok=False, engine_id=engine_id)
+                self._news.append((task_id, news))
 
     def _note_failures(
         self,

@@ -7,8 +7,11 @@ number: a million ended tasks of a client take a few hundred bytes.
 
 from __future__ import annotations
 
+from collections import deque
+
 import msgspec
 
+from parallelz.core.batch import task_name
 from parallelz.ids import NOWHERE, EngineId, TaskId
 from parallelz.lru import LRU
 
@@ -59,6 +62,8 @@ class EndedTasks:
         self._earlier_details: dict[int, list[int | None]] = {}
         self._details_count = 0
         self.failures: LRU[int, News] = LRU(DETAILS_COUNT_MAX)  # the latest
+        # The numbers and the label of the latest batches that were aborted as a whole.
+        self.aborted: deque[tuple[range, str]] = deque(maxlen=DETAIL_BLOCKS_MAX)
 
     def arrive(self, end: int) -> None:
         """Record that a task has arrived, whose number is one less than `end`."""
@@ -113,6 +118,14 @@ class EndedTasks:
                 and (code := details[block][place % len(details[block])]) is not None
             ):
                 engine_id, ok = EngineId(code // 2), bool(code % 2)
-                how = HOW["ok" if ok else "error"]
-                return self.failures.get(number) or News(task_id, how, ok, engine_id)
+                if ok:
+                    return News(task_id, HOW["ok"], ok, engine_id)
+                return self.failures.get(number) or self._failure(number, task_id, engine_id)
         return None
+
+    def _failure(self, number: int, task_id: TaskId, engine_id: EngineId) -> News:
+        for numbers, label in self.aborted:
+            if number in numbers:
+                name = task_name(label, task_id)
+                return News(name, HOW["aborted"], ok=False, engine_id=engine_id)
+        return News(task_id, HOW["error"], ok=False, engine_id=engine_id)

@@ -121,7 +121,7 @@ class Intake:
             or is_particular(event.options)
             or (self.recovery.is_needed and self.recovery.tells_apart(source))
             or not self._board.ended[source].is_new(first)
-            or (self.early_stops and self.early_stops.may_be_for(source, first, end))
+            or (self.early_stops and self.early_stops.tells_apart(source, first, end))
         )
 
     def _warn_without_engines(self, source: SessionId) -> None:

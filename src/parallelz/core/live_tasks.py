@@ -5,10 +5,10 @@ A caller that names some tasks gets batches that consist of exactly those tasks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from parallelz.core.batch import Batch
-from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id
+from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id, spans_of
 
 BATCH_COUNT_MAX = 16_384
 """Tasks in a batch, and numbers in a block of `_ClientTasks`."""
@@ -178,7 +178,7 @@ class LiveTasks:
         """Return batches that consist of the live ones among these tasks, in order."""
         found: list[Batch] = []
         # Each once, because a second lookup would split a batch that was found before.
-        for session_id, number, end in _runs(dict.fromkeys(task_ids)):
+        for session_id, number, end in spans_of(dict.fromkeys(task_ids)):
             place = number
             while place < end:
                 batch = self.at(session_id, place)
@@ -189,19 +189,3 @@ class LiveTasks:
                 found.append(part)
                 place = part.end
         return found
-
-
-def _runs(task_ids: Iterable[TaskId]) -> Iterator[tuple[SessionId, int, int]]:
-    """Combine ids of consecutive tasks: yield their client, the first number and the end."""
-    session_id, first, end = SessionId(""), 0, 0
-    for task_id in task_ids:
-        parsed = parse_task_id(task_id)
-        if parsed is None:
-            continue
-        if parsed != (session_id, end):
-            if first < end:
-                yield session_id, first, end
-            session_id, first = parsed
-        end = parsed[1] + 1
-    if first < end:
-        yield session_id, first, end

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Container, Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Container, Iterator, Sequence
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
@@ -11,23 +11,14 @@ from parallelz.core.board import Board
 from parallelz.core.events import EnginePaused, KillEngine, StopTask
 from parallelz.core.roster import Engine
 from parallelz.core.task import ENDED, Stop
-from parallelz.ids import (
-    EngineId,
-    SessionId,
-    TaskId,
-    number_of,
-    parse_task_id,
-    session_of,
-    task_id_of,
-)
+from parallelz.ids import EngineId, SessionId, TaskId, TaskSpan, spans_of
 from parallelz.protocol.messages import AbortTasks, CancelTasks
 
 INTERRUPT_GRACE_S = 2.0  # from interrupting a task that ran too long to killing its engine
 CANCEL_GRACE_MAX_S = 3600.0
-ORDER_S = 2e-5  # how long it takes to cancel a task; the grace begins after that
-PLACED_ORDER_S = 1e-4  # in addition, for an order to an engine, or a task that it gives back
 
-ORDERS_COUNT_MAX = 100_000
+BLOCK_BITS = 1024
+BLOCKS_COUNT_MAX = 100_000
 RANGES_COUNT_MAX = 1000  # per client, for different sets of engines
 
 EngineIds = frozenset[EngineId] | None
@@ -40,18 +31,23 @@ class EarlyStops:
     """
 
     def __init__(self) -> None:
-        self._by_id: OrderedDict[TaskId, set[EngineIds]] = OrderedDict()
+        # By client and block of numbers, and then by the engines of an order: a bit per task.
+        self._blocks: OrderedDict[tuple[SessionId, int], dict[EngineIds, int]] = OrderedDict()
         self._below: dict[SessionId, dict[EngineIds, int]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._by_id or self._below)
+        return bool(self._blocks or self._below)
 
-    def add(self, task_id: TaskId, engine_ids: list[EngineId] | None) -> None:
-        """Keep an order for one task."""
+    def add(
+        self, source: SessionId, first: int, end: int, engine_ids: list[EngineId] | None
+    ) -> None:
+        """Keep a client's order for consecutive tasks."""
         only = None if engine_ids is None else frozenset(engine_ids)
-        self._by_id.setdefault(task_id, set()).add(only)
-        if len(self._by_id) > ORDERS_COUNT_MAX:
-            self._by_id.popitem(last=False)
+        for block, mask in _masks(first, end):
+            bits = self._blocks.setdefault((source, block), {})
+            bits[only] = bits.get(only, 0) | mask
+            if len(self._blocks) > BLOCKS_COUNT_MAX:
+                self._blocks.popitem(last=False)
 
     def add_below(
         self, number_end: int, source: SessionId, engine_ids: list[EngineId] | None
@@ -68,27 +64,50 @@ class EarlyStops:
         if len(ends) > RANGES_COUNT_MAX:
             del ends[next(iter(ends))]
 
-    def take(self, task: Batch) -> bool:
-        """Return whether a task that has just arrived must be aborted, and drop that order."""
-        ends = self._below.get(task.session_id, {})
-        orders = [only for only, end in ends.items() if task.number < end]
-        if not orders:  # tasks arrive in order, so none with a smaller number is missing
-            self._below.pop(task.session_id, None)
-        orders += self._by_id.pop(task.id, ())
-        return any(only is None or _bound_for(task, only) for only in orders)
+    def take(self, batch: Batch) -> bool:
+        """Return whether tasks that have just arrived must be aborted, and drop those orders.
 
-    def may_be_for(self, source: SessionId, first: int, end: int) -> bool:
-        """Whether any order may be for one of these consecutive tasks of a client."""
-        if any(first < below for below in self._below.get(source, {}).values()):
+        No order may tell them apart.
+        """
+        source = batch.session_id
+        orders = [
+            only for only, end in self._below.get(source, {}).items() if batch.number < end
+        ]
+        if not orders:  # tasks arrive in order, so none with a smaller number is missing
+            self._below.pop(source, None)
+        for block, mask in _masks(batch.number, batch.end):
+            bits = self._blocks.get((source, block), {})
+            orders += [only for only, each in bits.items() if each & mask]
+            if left := {only: each & ~mask for only, each in bits.items() if each & ~mask}:
+                self._blocks[source, block] = left
+            else:
+                self._blocks.pop((source, block), None)
+        return any(only is None or _bound_for(batch, only) for only in orders)
+
+    def tells_apart(self, source: SessionId, first: int, end: int) -> bool:
+        """Whether an order is for some of these consecutive tasks, but not for all."""
+        if any(first < below < end for below in self._below.get(source, {}).values()):
             return True
-        ids = self._by_id
-        return bool(ids) and any(task_id_of(source, n) in ids for n in range(first, end))
+        counts = Counter[EngineIds]()
+        for block, mask in _masks(first, end):
+            for only, bits in self._blocks.get((source, block), {}).items():
+                counts[only] += (bits & mask).bit_count()
+        return any(0 < count < end - first for count in counts.values())
 
     def forget(self, source: SessionId) -> None:
         """Drop all orders of a client."""
         self._below.pop(source, None)
-        for task_id in [each for each in self._by_id if session_of(each) == source]:
-            del self._by_id[task_id]
+        for key in [key for key in self._blocks if key[0] == source]:
+            del self._blocks[key]
+
+
+def _masks(first: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield each block that has some of these numbers, with their bits."""
+    while first < end:
+        block, place = divmod(first, BLOCK_BITS)
+        length = min(end - first, BLOCK_BITS - place)
+        yield block, ((1 << length) - 1) << place
+        first += length
 
 
 def abort(board: Board, early_stops: EarlyStops, event: AbortTasks, source: SessionId) -> None:
@@ -100,9 +119,7 @@ def abort(board: Board, early_stops: EarlyStops, event: AbortTasks, source: Sess
         batches = [board.tasks.cut(batch, batch.number, end) for batch in own]
         early_stops.add_below(end, source, event.engine_ids)
     else:
-        batches = board.tasks.exactly(event.task_ids)
-        for task_id in _yet_to_arrive(board, event.task_ids, source):
-            early_stops.add(task_id, event.engine_ids)
+        batches = _find(board, early_stops, event.task_ids, source, event.engine_ids)
     recalls: dict[EngineId, list[Batch]] = {}
     for batch in batches:
         if event.engine_ids is not None and not _bound_for(batch, event.engine_ids):
@@ -121,18 +138,12 @@ def cancel(
 ) -> None:
     """End tasks, and interrupt those that are running."""
     grace_s = min(max(event.grace_s, 0.0), CANCEL_GRACE_MAX_S)
-    for task_id in _yet_to_arrive(board, event.task_ids, source):
-        early_stops.add(task_id, None)
-    batches = board.tasks.exactly(event.task_ids)
+    batches = _find(board, early_stops, event.task_ids, source, None)
     for batch in batches:
         batch.ask_to_stop(Stop.CANCEL)
         if batch.engine_id is None and batch.state is not ENDED:
             board.end(batch, "aborted")
     placed = [(batch, batch.engine_id) for batch in batches if batch.engine_id is not None]
-    stock_count = max(
-        (board.roster.engines[each].placed.count for _, each in placed), default=0
-    )
-    grace_s += len(event.task_ids) * ORDER_S + max(len(placed), stock_count) * PLACED_ORDER_S
     recalls: dict[Engine, list[Batch]] = {}
     for batch, engine_id in placed:
         engine = board.roster.engines[engine_id]
@@ -165,10 +176,33 @@ def follow_up(board: Board, engine: Engine, kept: Sequence[TaskId] = ()) -> None
             _order_stop(board, board.tasks.alone(batch, task_id), engine, engine.cancel_grace_s)
 
 
-def _yet_to_arrive(board: Board, task_ids: list[TaskId], source: SessionId) -> list[TaskId]:
-    """Return those of these tasks that are a client's own, and are not known yet."""
-    own = (each for each in task_ids if parse_task_id(each) and session_of(each) == source)
-    return [task_id for task_id in own if not board.is_known(source, number_of(task_id))]
+def _find(
+    board: Board,
+    early_stops: EarlyStops,
+    tasks: Sequence[TaskId | TaskSpan],
+    source: SessionId,
+    engine_ids: list[EngineId] | None,
+) -> list[Batch]:
+    """Return batches of exactly the live tasks of an order, and keep it for those to come.
+
+    Only the client of a task can stop it before it arrives.
+    """
+    found: list[Batch] = []
+    reached: dict[SessionId, int] = {}  # a second lookup would split a batch that was found
+    for session_id, first, end in sorted(spans_of(tasks)):
+        number = max(first, reached.get(session_id, 0))
+        while number < end:
+            if (batch := board.tasks.at(session_id, number)) is not None:
+                found.append(board.tasks.cut(batch, number, end))
+                number = found[-1].end
+            elif session_id != source or board.is_known(source, number):
+                number += 1
+            else:
+                missing_end = end if board.ended[source].is_new(number) else number + 1
+                early_stops.add(source, number, missing_end, engine_ids)
+                number = missing_end
+        reached[session_id] = number
+    return found
 
 
 def interrupt(board: Board, task: Batch, engine: Engine, grace_s: float) -> None:

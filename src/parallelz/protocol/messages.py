@@ -16,7 +16,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
+from parallelz.ids import Digest, EngineId, SessionId, TaskId, TaskSpan, task_id_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.outputs import Outputs, Published
 from parallelz.protocol.slices import (
@@ -546,7 +546,7 @@ class TaskEnded(Message, frozen=True):
 
 
 class BatchEnded(Message, frozen=True):
-    """Controller to client: the final answer for tasks that succeeded.
+    """Controller to client: the final answer for tasks that succeeded, or that were aborted.
 
     It is equivalent to a `TaskEnded` for each task, without output.
     """
@@ -560,6 +560,7 @@ class BatchEnded(Message, frozen=True):
     numbers: list[int] = []  # as in `RunBatch`
     head: bytes = b""  # as in `BatchFinished`
     frame_count: int = 0
+    status: Literal["ok", "aborted"] = "ok"  # aborted tasks have empty data, and times of 0
 
     @property
     def each_number(self) -> Sequence[int]:
@@ -577,7 +578,7 @@ class AbortTasks(Message, frozen=True):
     """
 
     request_id: int
-    task_ids: list[TaskId] | None  # None: those with numbers below `number_end`
+    task_ids: Sequence[TaskId | TaskSpan] | None  # None: those with numbers below `number_end`
     engine_ids: list[EngineId] | None = None  # only tasks for these engines
     number_end: int = 0  # number of the first task that was submitted after this order
 
@@ -590,7 +591,7 @@ class CancelTasks(Message, frozen=True):
     """
 
     request_id: int
-    task_ids: list[TaskId]
+    task_ids: Sequence[TaskId | TaskSpan]
     grace_s: float
 
 

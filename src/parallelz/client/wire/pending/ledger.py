@@ -231,20 +231,30 @@ class Ledger:
     def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
         """Store the end of a task, if it is awaited."""
         number = int(ended.task_id[self._prefix_length :])
+        is_awaited = self._take(number, Answer.of(ended, buffers, time.time()))
+        if is_awaited and ended.status == "error":
+            self.last_failure = (ended.task_id, ended.engine_id)
+
+    def _take(self, number: int, answer: Answer) -> bool:
+        """Store the answer of a task; return whether it was awaited."""
         single = self.awaited.singles.pop(number, None)
         submission = single or self.awaited.map_of(number)
-        if submission is not None:
-            answer = Answer.of(ended, buffers, time.time())
-            submission.take(number - submission.first_number, answer)
-            if single is None:
-                self.awaited.end_in_map(submission, 1)
-            if ended.status == "error":
-                self.last_failure = (ended.task_id, ended.engine_id)
+        if submission is None:
+            return False
+        submission.take(number - submission.first_number, answer)
+        if single is None:
+            self.awaited.end_in_map(submission, 1)
+        return True
 
     def end_batch(self, ended: BatchEnded, frames: Sequence[Buffer] = ()) -> None:
-        """Store the ends of tasks that succeeded, as far as they are awaited."""
+        """Store the ends of tasks, as far as they are awaited."""
         now_s = time.time()
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
+        if ended.status == "aborted":
+            aborted = Answer("aborted", engine_id, 0.0, 0.0, b"", now_s, retries)
+            for number in ended.each_number:
+                self._take(number, aborted)
+            return
         # Copies, so that a result which the user keeps holds no shared memory.
         numbers, items = ended.each_number, copied_out(with_frames(ended.data, frames))
         if ended.first_number in self.awaited.singles:
