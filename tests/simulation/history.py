@@ -144,5 +144,7 @@ def each_end_of(
     )
     for number, started_s, completed_s, data in each:
         task_id, engine_id = task_id_of(client, number), message.engine_id
-        retries = message.retries
-        yield TaskEnded(task_id, "ok", engine_id, started_s, completed_s, data, retries=retries)
+        status, retries = message.status, message.retries
+        yield TaskEnded(
+            task_id, status, engine_id, started_s, completed_s, data, retries=retries
+        )

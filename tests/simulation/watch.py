@@ -20,7 +20,16 @@ from parallelz.core.events import (
 from parallelz.core.placement import Draw, Room
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import TaskState
-from parallelz.ids import EngineId, SessionId, TaskId, number_of, session_of, task_id_of
+from parallelz.ids import (
+    EngineId,
+    SessionId,
+    TaskId,
+    TaskSpan,
+    number_of,
+    session_of,
+    spans_of,
+    task_id_of,
+)
 from parallelz.protocol.messages import (
     AbortTasks,
     CancelTasks,
@@ -129,7 +138,7 @@ class Snapshot:
             case AbortTasks():
                 self._see_abort(scheduler, event, source, now_s)
             case CancelTasks():
-                self._see_order(scheduler, event.task_ids, None, source, now_s)
+                self._see_order(scheduler, _each_id(event.task_ids), None, source, now_s)
             case EngineArrived():
                 engine = event.engine
                 self.engines[engine.engine_id] = self.infos[engine.session_id] = engine
@@ -178,8 +187,8 @@ class Snapshot:
     def _see_abort(
         self, scheduler: Scheduler, event: AbortTasks, source: SessionId, now_s: float
     ) -> None:
-        task_ids: Iterable[TaskId] | None = event.task_ids
-        if task_ids is None:
+        task_ids = _each_id(event.task_ids or ())
+        if event.task_ids is None:
             self._orders.setdefault(source, []).append((event.number_end, event.engine_ids))
             own = (t for batch in scheduler.tasks.of(source) for t in batch.task_ids())
             task_ids = [task_id for task_id in own if number_of(task_id) < event.number_end]
@@ -284,3 +293,8 @@ class WatchedScheduler(Scheduler):
                 engine = self.roster.engines[action.engine_id]
                 if engine.id in paused or engine.info.peer.host_id in paused:
                     self._watch.paused.add((engine.id, now_s))
+
+
+def _each_id(tasks: Iterable[TaskId | TaskSpan]) -> list[TaskId]:
+    spans = spans_of(tasks)
+    return [task_id_of(client, n) for client, first, end in spans for n in range(first, end)]

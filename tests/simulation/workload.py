@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from parallelz.ids import EngineId, TaskId, task_id_of
+from parallelz.ids import EngineId, TaskId, TaskSpan, spans_of, task_id_of
 from parallelz.protocol.messages import (
     AbortTasks,
     AskHistory,
@@ -249,12 +249,14 @@ class Script:
             order = AbortTasks(number, self._to_stop(client, 8), engine_ids)
         client.ask(number, order)
 
-    def _to_stop(self, client: SimClient, count_max: int) -> list[TaskId]:
+    def _to_stop(self, client: SimClient, count_max: int) -> list[TaskSpan]:
         """Choose tasks, and note that they may end so."""
         task_ids = self._some_of(client, count_max)
+        if len(task_ids) == count_max:  # also the latest ones, which may end as a batch
+            task_ids = [*task_ids, *[*client.plans][-count_max:]]
         for other in self._clients:
             other.aborted.update((t, None) for t in task_ids if t in other.plans)
-        return task_ids
+        return [*spans_of(task_ids)]
 
     # -- what they are made of -------------------------------------------------------------
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from simulation.dict_store import DictStore
 
 from parallelz.client.performance import past_run
-from parallelz.ids import EngineId, TaskId, number_of
+from parallelz.ids import NOWHERE, EngineId, TaskId, number_of
 from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
 from parallelz.protocol.slices import Pickles, RangeCalls, for_message
 from parallelz.store import interface, record
@@ -66,6 +66,12 @@ def ends(numbers: Any, kind: str = "small", head: bytes = b"", ended_s: float = 
     return decoded(record.batch_ended(ME, message, E0, ended_s), frames)
 
 
+def aborts(numbers: range) -> Record:
+    times_s, data = [0.0] * len(numbers), [b""] * len(numbers)
+    message = BatchEnded(numbers[0], NOWHERE, times_s, times_s, data, status="aborted")
+    return decoded(record.batch_ended(ME, message, "", 1500.0), [])
+
+
 def failure(number: int) -> Record:
     return end(number, status="error", data=b"", error=ErrorInfo("KeyError", str(number)))
 
@@ -103,6 +109,8 @@ class Twins:
             numbers = [n + first for n in numbers]
             if name == "fail":
                 records += map(failure, numbers)
+            elif name == "abort":
+                records.append(aborts(range(numbers[0], numbers[-1] + 1)))
             elif numbers:
                 series = range(numbers[0], numbers[0] + len(numbers))
                 records.append(ends(series if numbers == [*series] else numbers, *args))
@@ -223,6 +231,7 @@ RECORDS = st.one_of(
         st.sampled_from([b"", b"\x80\x05head\0"]),
         st.sampled_from([1200.0, 1900.0]),
     ),
+    st.tuples(st.just("abort"), firsts, st.sampled_from([range(2), range(1, 5), range(14)])),
     st.tuples(st.just("fail"), firsts, st.lists(st.integers(0, 11), min_size=1, max_size=2)),
 )
 QUERIES = st.one_of(

@@ -534,6 +534,10 @@ class Tasks:
         if buffers and action.by_result and isinstance(event, TaskFinished):
             self.data.lineage.hold(action, work, KeptResult(event.data, buffers))
         self._forget(action)
+        is_plain = action.error is None and not action.first_error
+        if action.status == "aborted" and action.count > 1 and is_plain:
+            self._answers.of_aborted(action)
+            return
         for task_id in action.task_ids():
             said: TaskFinished | None = None
             if isinstance(event, TaskFinished) and event.task_id == task_id:

@@ -80,7 +80,7 @@ class EndRecord(BaseRecord, frozen=True):
 
 
 class BatchEndRecord(BaseRecord, frozen=True):
-    """Tasks of a client have succeeded."""
+    """Tasks of a client have succeeded, or were aborted."""
 
     client: SessionId
     message: BatchEnded
@@ -375,8 +375,9 @@ def ended_unclaimed(
 def batch_ended(
     client: SessionId, message: BatchEnded, engine_uuid: str, ended_s: float
 ) -> msgspec.Raw:
-    """Encode the record of the end of tasks that succeeded; see `ended`."""
-    return encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s))
+    """Encode the record of the end of a batch of tasks; see `ended`."""
+    sizes = [] if message.status == "ok" else [0] * len(message.data)  # they have no results
+    return encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s, sizes))
 
 
 def function_defined(

@@ -234,7 +234,7 @@ class TableRows:
     def end_some(self, record: BatchEndRecord, places: Iterable[int]) -> None:
         """Add the ends of the tasks at these places of a record."""
         ended, ended_s, numbers = record.message, record.ended_s, record.message.each_number
-        head: Row = (_valid(ended.engine_id), "ok", record.engine_uuid or None)
+        head: Row = (_valid(ended.engine_id), ended.status, record.engine_uuid or None)
         retries = ended.retries if -INT_MAX <= ended.retries <= INT_MAX else None
         for place in places:
             task_id = task_id_of(record.client, numbers[place])

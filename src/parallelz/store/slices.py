@@ -1,6 +1,6 @@
 """Stores the tasks of a map by slices, which costs little more than their bytes.
 
-A slice is a run of consecutive tasks that are all pending, or have succeeded together without
+A slice is a run of consecutive tasks that are all pending, or have ended together without
 output. It has one row in `task_rows`, and the view `tasks` expands it. A task that fails,
 prints or returns much gets a row of its own. This module decides which tasks share a row, and
 the `Tables` of each database have the SQL.
@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol, cast
 
 import msgspec
 
-from parallelz.ids import SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id, task_id_of
 from parallelz.protocol.messages import BatchEnded, SubmitMap
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
 from parallelz.store import shared_values
@@ -53,7 +53,7 @@ Arguments = Sequence[bytes] | RangeCalls
 
 
 class _Success(NamedTuple):
-    """Tasks of a slice have succeeded together."""
+    """Tasks of a slice have succeeded together, or were aborted together."""
 
     record: BatchEndRecord
     shift: int  # from a task's place in the slice to its place in the record
@@ -121,8 +121,9 @@ class Part:
                 ended.completed_s[places],
             ]
             nbytes = sum(self._lengths) + len(self.head)
-            where = (ended.engine_id, record.engine_uuid or None, record.ended_s)
-            self._end = ("ok", *where, ended.retries, nbytes, "", "")
+            engine_id = None if ended.engine_id == NOWHERE else ended.engine_id
+            where = (engine_id, record.engine_uuid or None, record.ended_s)
+            self._end = (ended.status, *where, ended.retries, nbytes, "", "")
 
     def row(self) -> Row:
         """Return the values of `ROW_COLUMNS`."""
@@ -404,7 +405,8 @@ def _fits_slice(ended: BatchEnded) -> bool:
     return (
         max(map(len, ended.data), default=0) <= TASK_BYTES_MAX
         and math.isfinite(sum(cast("list[float]", ended.started_s)) + sum(ended.completed_s))
-        and min(ended.engine_id, ended.retries) >= 0
+        and ended.engine_id >= NOWHERE
+        and ended.retries >= 0
         and max(ended.engine_id, ended.retries) <= INT_MAX
     )
 

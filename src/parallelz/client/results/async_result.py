@@ -65,8 +65,8 @@ from parallelz.client.results.task_group import (
     limit_of,
     not_ready,
     note_cancellation,
-    pending_ids,
     pending_of,
+    pending_spans,
     places_of,
     settle,
     submissions_of,
@@ -701,8 +701,8 @@ class AsyncResult(Future[R]):
         """
         if self.ready():
             raise RuntimeError("Can't abort, I am already done!")
-        ids = pending_ids(self._places)
-        self._connection.answer_to(lambda number: AbortTasks(number, ids))
+        spans = pending_spans(self._places)
+        self._connection.answer_to(lambda number: AbortTasks(number, spans))
 
     def cancel(self, grace: float = CANCEL_GRACE_S) -> bool:
         """Cancel the tasks, including those that run; see `Client.cancel`.

@@ -13,14 +13,14 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from itertools import repeat
+from itertools import compress, repeat
 from typing import Any, Literal, TypeVar, get_args
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.registration import CANCELLED_NOTE
-from parallelz.ids import TaskId
+from parallelz.ids import TaskId, TaskSpan, ranges, spans_of
 from parallelz.protocol.messages import CancelTasks
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning
@@ -74,16 +74,16 @@ def places_of(submission: Submission) -> Sequence[Place]:
 
 class _Places(Sequence[Place]):
     def __init__(self, submission: Submission) -> None:
-        self._submission = submission
+        self.submission = submission
 
     def __len__(self) -> int:
-        return self._submission.count
+        return self.submission.count
 
     def __getitem__(self, index: int) -> Place:  # type: ignore[override]
-        return self._submission, range(self._submission.count)[index]
+        return self.submission, range(self.submission.count)[index]
 
     def __iter__(self) -> Iterator[Place]:
-        return zip(repeat(self._submission), range(self._submission.count), strict=False)
+        return zip(repeat(self.submission), range(self.submission.count), strict=False)
 
 
 def submissions_of(places: Iterable[Place]) -> list[Submission]:
@@ -122,6 +122,14 @@ def pending_of(places: Iterable[Place]) -> list[Place]:
 def pending_ids(places: Iterable[Place]) -> list[TaskId]:
     """Return the ids of the tasks that have not ended."""
     return [submission.task_id(index) for submission, index in pending_of(places)]
+
+
+def pending_spans(places: Iterable[Place]) -> list[TaskSpan]:
+    """Return the tasks that have not ended, for an order to the controller."""
+    if isinstance(places, _Places):  # without an id for each task of a long map
+        session_id, numbers = places.submission.session_id, places.submission.pending_numbers()
+        return [(session_id, first, last + 1) for first, last in ranges(numbers)]
+    return [*spans_of(pending_ids(places))]
 
 
 def by_engine(metadata: Iterable[Mapping[str, Any]], values: list[Any]) -> dict[int, Any]:
@@ -205,10 +213,10 @@ class CallWhenDone:
         function: Callable[[], object],
         pump: Pump | None = None,
     ) -> None:
-        self._submissions = list(submissions)
+        self.submissions = list(submissions)
         self._is_done = is_done
         self._once = iter([function])  # several threads may check at the same time
-        for submission in self._submissions:
+        for submission in self.submissions:
             submission.watch(self._check)  # this keeps the object alive
         self._check(0)
         if pump is not None:
@@ -227,7 +235,7 @@ class CallWhenDone:
 
     def give_up(self) -> None:
         """Do not call the function any more."""
-        for submission in self._submissions:
+        for submission in self.submissions:
             submission.unwatch(self._check)
 
 
@@ -241,16 +249,16 @@ def settle(future: Future[Any], get: Callable[[], object]) -> None:
 
 def cancel(
     connection: Connection,
-    places: Iterable[Place],
+    places: Sequence[Place],
     grace_s: float,
     is_ready: Callable[[], bool],
 ) -> bool:
     """Cancel tasks; return False if they ended with results before the order arrived."""
-    pending = pending_of(places)
-    ids = [submission.task_id(index) for submission, index in pending]
-    connection.answer_to(lambda number: CancelTasks(number, ids, grace_s))
+    were_pending = [submission.is_pending(index) for submission, index in places]
+    spans = pending_spans(places)
+    connection.answer_to(lambda number: CancelTasks(number, spans, grace_s))
     connection.spin()
-    return not is_ready() or any(map(was_aborted, pending))
+    return not is_ready() or any(map(was_aborted, compress(places, were_pending)))
 
 
 def cancel_soon(connection: Connection, places: Iterable[Place]) -> None:
@@ -259,9 +267,9 @@ def cancel_soon(connection: Connection, places: Iterable[Place]) -> None:
     A task that ignores the interrupt keeps its engine busy until it ends, because the names
     that users have defined on an engine are worth more than its time.
     """
-    ids = pending_ids(places)
-    if ids and not connection.is_closed:
-        connection.ask(lambda number: CancelTasks(number, ids, math.inf), is_read=False)
+    spans = pending_spans(places)
+    if spans and not connection.is_closed:
+        connection.ask(lambda number: CancelTasks(number, spans, math.inf), is_read=False)
 
 
 def note_cancellation(error: BaseException) -> None:

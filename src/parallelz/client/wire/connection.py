@@ -692,8 +692,8 @@ class Connection:
         return self._registration.next_number
 
     def _cancel_unreturned(self, first: int, end: int) -> None:
-        ids = [task_id_of(self.session_id, number) for number in range(first, end)]
-        self.ask(lambda number: CancelTasks(number, ids, math.inf), is_read=False)
+        span = self.session_id, first, end
+        self.ask(lambda number: CancelTasks(number, [span], math.inf), is_read=False)
 
     def _check_room(self) -> None:
         self.check_open()

@@ -143,5 +143,5 @@ def ends_in(
         data, own = payload_of(items[place], batch.head)
         times_s = times_at(batch.started_s, batch.completed_s, place)
         task_id = task_id_of(client, number)
-        ended = TaskEnded(task_id, "ok", batch.engine_id, *times_s, data, len(own))
+        ended = TaskEnded(task_id, batch.status, batch.engine_id, *times_s, data, len(own))
         yield msgspec.structs.replace(ended, retries=batch.retries), own
