@@ -35,6 +35,7 @@ from parallelz.protocol.messages import (
     AskHistory,
     ErrorInfo,
     Reply,
+    StoreRecords,
     SubmitTask,
     TaskEnded,
     TaskOptions,
@@ -43,7 +44,7 @@ from parallelz.store import recorder
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import RecordError, Run, StoreError
 from parallelz.store.query import parse
-from parallelz.store.record import EndRecord, Record, SubmissionRecord
+from parallelz.store.record import EndRecord, Record, SubmissionRecord, encode
 from parallelz.store.recorder import Recorder
 
 pytestmark = pytest.mark.service
@@ -412,8 +413,7 @@ def test_no_setting_outlives_its_transaction(store: PostgresStore, url: str) -> 
 def test_a_server_that_is_frozen_is_not_waited_for(
     store: PostgresStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres, "WRITE_TIMEOUT_S", 0.2)
-    monkeypatch.setattr(postgres, "READ_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(postgres, "BEGIN_TIMEOUT_S", 0.2)
     pid = backend_pid(store)
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -429,7 +429,7 @@ def test_a_server_that_is_frozen_is_not_waited_for(
 def test_tables_that_are_locked_are_not_waited_for(
     store: PostgresStore, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres, "WRITE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(postgres, "TIMEOUT_S", 0.2)
     with psycopg.connect(url) as other:
         other.execute("LOCK TABLE parallelz.tasks")
         with pytest.raises(StoreError, match="has not answered within"):
@@ -437,6 +437,18 @@ def test_tables_that_are_locked_are_not_waited_for(
     monkeypatch.undo()
     store.apply([submission(1)])
     assert store.history() == [tid(1)]
+
+
+def test_a_backlog_is_written_in_transactions_that_a_slow_server_can_finish(url: str) -> None:
+    count, data = 12, b"x" * 1_000_000
+    records = [each for n in range(count) for each in (submission(n), end(n, data=data))]
+    with closing(Recorder(lambda: PostgresStore(url, SIGNER), RUN)) as made:
+        assert made.handle([StoreRecords([*map(encode, records)])], 0.0) == []
+    with psycopg.connect(url) as db:
+        ended = (
+            "SELECT count(*) FROM parallelz.task_rows WHERE status = 'ok' GROUP BY xmin::text"
+        )
+        assert db.execute(ended).fetchall() == [(4,)] * 3
 
 
 def test_a_question_that_the_server_does_not_answer_ends_in_time(

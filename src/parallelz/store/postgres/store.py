@@ -33,8 +33,8 @@ from parallelz.store.tables import Tables, listed
 
 logger = logging.getLogger(__name__)
 
-WRITE_TIMEOUT_S = 10.0
-READ_TIMEOUT_S = 60.0  # a query may have to read all tasks
+BEGIN_TIMEOUT_S = 10.0  # even a slow server begins a transaction at once
+TIMEOUT_S = 60.0  # for its statements
 ADOPTED_COUNT = 200  # tasks per transaction; each may have 2 MB of pickles
 UNSEEN_PART = 20  # check the limits when the number of tasks has grown by a 20th
 
@@ -132,6 +132,8 @@ class PostgresStore(Store):
         written the tables. The message never contains a password.
     """
 
+    written_bytes_max = 4 * 1024 * 1024  # so that a slow server finishes each transaction
+
     def __init__(self, conninfo: str, signer: Signer) -> None:
         self._conninfo = conninfo
         self._signer = signer
@@ -139,18 +141,16 @@ class PostgresStore(Store):
         self._connection: Connection | None = None
         self._pruning: _Pruning = _Pruning()
         self._has_slices: bool | None = None  # whether this connection may write any
-        with self._tables(timeout_s=WRITE_TIMEOUT_S):
+        with self._tables():
             pass
 
     # -- the connection --------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def _tables(
-        self, *, writes: bool = False, timeout_s: float = READ_TIMEOUT_S
-    ) -> Iterator[PostgresTables]:
+    def _tables(self, *, writes: bool = False) -> Iterator[PostgresTables]:
         """See `Store._tables`. After any error, this closes the connection."""
         try:
-            connection = self._begin(timeout_s)
+            connection = self._begin()
             # `connection.transaction()` would first try to roll back after an error.
             yield PostgresTables(connection, self._run_number, self._signer)
             connection.commit()
@@ -162,10 +162,10 @@ class PostgresStore(Store):
                 raise StoreError(f"PostgreSQL: {told(error)}") from error
             raise
 
-    def _begin(self, timeout_s: float) -> Connection:
+    def _begin(self) -> Connection:
         """Begin a transaction, with a new connection if the server has closed the idle one."""
         if self._connection is not None:
-            self._connection.timeout_s = timeout_s
+            self._connection.timeout_s = BEGIN_TIMEOUT_S
             try:
                 self._connection.begin()
             except NoAnswer:
@@ -175,8 +175,8 @@ class PostgresStore(Store):
         if self._connection is None:
             self._connection = connect(self._conninfo)
             self._prepare(self._connection)
-            self._connection.timeout_s = timeout_s
             self._connection.begin()
+        self._connection.timeout_s = TIMEOUT_S
         return self._connection
 
     def _prepare(self, connection: Connection) -> None:
@@ -224,7 +224,7 @@ class PostgresStore(Store):
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`. Characters that PostgreSQL cannot store are replaced."""
         if self._has_slices is None and any(map(is_slice, records)):
-            with self._tables(timeout_s=WRITE_TIMEOUT_S) as tables:
+            with self._tables() as tables:
                 self._has_slices = allow_slices(tables.connection)
         try:
             self._put(records, mends=False)
@@ -232,7 +232,7 @@ class PostgresStore(Store):
             self._put(records, mends=True)
 
     def _put(self, records: Sequence[Record], *, mends: bool) -> None:
-        with self._tables(timeout_s=WRITE_TIMEOUT_S) as tables:
+        with self._tables() as tables:
             tables.mends, tables.takes_slices = mends, bool(self._has_slices) and not mends
             tables.connection.execute(_LOCK_RUN, [tables.run])
             write(tables, records)
