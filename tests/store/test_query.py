@@ -131,7 +131,7 @@ def test_values_reach_sql_as_parameters_only() -> None:
     evil = "'; DROP TABLE tasks; --"
     query = {"name": evil, "label": {"$regex": evil}, "status": {"$in": [evil]}}
     values: list[object] = []
-    sql = SqliteTables(None).to_sql(parse(query), values)
+    sql = SqliteTables(None, None).to_sql(parse(query), values)
     assert "DROP" not in sql
     assert values == [evil, evil, f'["{evil}"]']
 

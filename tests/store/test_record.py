@@ -116,11 +116,3 @@ def test_ends_that_were_recorded_together_make_the_same_rows(numbers: list[int])
     expected = TableRows([*submissions, *alone])
     assert (together.tasks, together.ends) == (expected.tasks, expected.ends)
     assert list(together.ends) == [tid(9)]
-
-
-def test_small_results_that_are_left_out_keep_their_size() -> None:
-    items = msgspec.structs.replace(Pickles.of([2, 4], b""), are_small=True)
-    ended = BatchEnded(7, EngineId(3), 1.0, [2.0, 3.0], items, head=b"head", frame_count=1)
-    made = record.BatchEndRecord(ME, ended, E0, 9.0)
-    ((emptied, frames),) = record.without_large_items([(made, [b"abcdef"])], ())
-    assert (emptied.sizes, frames) == ([6, 8], ())

@@ -116,7 +116,7 @@ def _plain(query: object, depth: int, dictionaries: Iterator[int]) -> object:
 def _with_moments(record: Record) -> Record:
     return {
         key: moment(value)
-        # The recorder may add a key: `store.restored.REFUSAL`.
+        # The recorder may add a key: `REFUSAL` or `MISSING` of `store.restored`.
         if KEYS.get(key) is Kind.TIME and isinstance(value, int | float)
         else value
         for key, value in record.items()

@@ -31,7 +31,13 @@ from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.stored.calls import steps_of_others
-from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, RestoredFunction, frames_in
+from parallelz.store.restored import (
+    MISSING,
+    PAGE_BYTES_MAX,
+    REFUSAL,
+    RestoredFunction,
+    frames_in,
+)
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
@@ -137,6 +143,8 @@ def _payloads_of(
     for some in _pages(records):
         for task_id, record in records_of(connection, some, PAYLOAD_KEYS).items():
             data, frames = record["payload"] or b"", record["payload_frames"]
+            if MISSING in record:
+                raise NotRecorded(f"{task_id} cannot be submitted again: {record[MISSING]}")
             if not data and not frames:
                 size = records[task_id]["payload_bytes"] or 0
                 raise NotRecorded(

@@ -5,10 +5,7 @@ task ends later. So records stay in the journal during bursts of work, until not
 for `QUIET_S`, the oldest record is `AGE_S` old, or there are too many. Under heavy load, they
 may become `BUSY_AGE_S` old, because writing their rows would slow down the tasks.
 
-Maps can return large items faster than any database takes them. Once the journal has more than
-the history may keep, its oldest items would be removed as soon as they are rows, so they are
-left out. If the history may keep more than `FRAMES_BYTES_MAX`, all are written, and later ones
-wait in shared memory meanwhile.
+The items of maps that wait in files are limited by `room.Room.journal_bytes`.
 """
 
 from __future__ import annotations
@@ -26,7 +23,6 @@ BUSY_AGE_S = 60.0
 BUSY_BYTES_MIN = 1024 * 1024  # of the journal; the rows of so many tiny tasks take 0.2 s
 JOURNAL_COUNT_MAX = 200_000  # records
 JOURNAL_BYTES_MAX = 32 * 1024 * 1024  # a record may be of hundreds of tasks
-FRAMES_BYTES_MAX = 1024**3  # of large items, which need no memory to be folded
 ENTRY_BYTES_MAX = 1024 * 1024
 # More than one entry of records that are larger on average is written as rows immediately,
 # unless they are of slices.
@@ -79,11 +75,6 @@ class Folding:
             self._record_count -= entry.record_count
             self._bytes -= entry.nbytes
             self.frames_bytes -= entry.frames_bytes
-
-    def frames_bytes_after(self, step: int) -> int:
-        """Return how many bytes of large items are sure to outlast a fold of `step` bytes."""
-        first_bytes = self._entries[0].frames_bytes if self._entries else 0  # it is never cut
-        return self.frames_bytes - max(step, first_bytes)
 
     def clear(self) -> None:
         """Record that the journal is empty."""

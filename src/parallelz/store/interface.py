@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from typing import NamedTuple, cast
 
 import msgspec
@@ -151,6 +151,7 @@ class Store(ABC):
     has_journal = False
     journals_frames = False  # whether its journal also takes records that have frames
     accepts_views = False  # whether payloads in records may be memoryviews
+    written_bytes_max = INT_MAX  # of the records for one transaction
 
     _cluster: str | None = None  # whose runs count; None: all in the database
     _run: tuple[Run, float] | None = None  # and its start
@@ -229,11 +230,6 @@ class Store(ABC):
         """Append the records to the journal as one entry, or fail without a change."""
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
-    def absent_clients(self) -> set[str]:
-        """Return the clients that have not received all their results."""
-        with self._tables() as tables:
-            return {each for (each,) in tables.execute("SELECT * FROM absent_clients")}
-
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
         """Return the first entries of the journal, or None if it is empty.
 
@@ -254,10 +250,6 @@ class Store(ABC):
     def rest(self) -> bool:
         """Do some of the work that `hurry` has postponed; return False to be called again."""
         return True
-
-    def bulk_load(self) -> AbstractContextManager[None]:
-        """Return a context in which much data is written faster, but readers must wait."""
-        return nullcontext()
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
         """Return a page of `pending` tasks, with all that is needed to run them."""

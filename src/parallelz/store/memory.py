@@ -16,7 +16,7 @@ from parallelz.store.record import Record
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.store.sqlite.tables import SqliteTables, add_functions
+from parallelz.store.sqlite.tables import add_functions
 from parallelz.system.calls import find_malloc_trim
 
 TASKS_COUNT_MAX = 100_000
@@ -39,6 +39,8 @@ class MemoryStore(SqliteStore):
         at once, as `cull` does. If that is not enough, it forgets the oldest pending tasks.
     """
 
+    journals_frames = False
+
     def __init__(
         self, *, count_max: int = TASKS_COUNT_MAX, bytes_max: int = TASKS_BYTES_MAX
     ) -> None:
@@ -49,14 +51,17 @@ class MemoryStore(SqliteStore):
         add_functions(self._memory)
         schema.prepare(self._memory, ":memory:")
         super().__init__(Path("/:memory:"))  # never opened; the cwd may be gone
-        self.journals_frames = False
 
     def _connected(self) -> sqlite3.Connection:
         """Return the only connection. It stays open after errors, because it holds the data."""
         return self._memory
 
-    def _remove_folded(self, tables: SqliteTables) -> None:
-        """Do nothing, because the journal has no files."""
+    def _remove_unused_files(self) -> None:
+        """Do nothing, because there are no files."""
+
+    def _give_up_a_file(self, unused_bytes_max: int) -> bool:
+        """Do nothing, because there are no files."""
+        return False
 
     def rest(self) -> bool:
         """Return the memory of removed data to the system; there is no write-ahead log."""

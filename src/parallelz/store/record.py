@@ -13,8 +13,8 @@ be much larger (`ended_unclaimed`).
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Container, Iterator, Sequence
-from itertools import accumulate, islice, pairwise
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate, islice
 from typing import Any
 
 import msgspec
@@ -22,7 +22,14 @@ from msgspec.structs import replace
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, size_of, view_of
+from parallelz.protocol.buffers import (
+    INLINE_BYTES_MAX,
+    Buffer,
+    Frame,
+    SharedBuffer,
+    size_of,
+    view_of,
+)
 from parallelz.protocol.envelope import DECODE_ERRORS, Item
 from parallelz.protocol.messages import (
     BatchEnded,
@@ -52,6 +59,8 @@ those records in `sqlite.store`. The stored files in tests/releases notice such 
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
+ROW_PAYLOAD_BYTES_MAX = 8 * 1024
+"""Larger arguments and results are not stored in a slice, nor in a task's row in SQLite."""
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -133,10 +142,27 @@ class WithFrames:
         return self._nbytes
 
 
+class FiledFrame(SharedBuffer):
+    """A frame in a file of the history, whose number is the `segment` of its `ref`."""
+
+
+class FiledItem(msgspec.Struct, frozen=True, gc=False):
+    """Stands for an item that stays in a file of the history."""
+
+    file: int
+    start: int
+    size: int
+
+    def __len__(self) -> int:
+        return self.size
+
+
 def unpacked(
     record: Record, frames: Sequence[Buffer] = (), *, as_views: bool = False
 ) -> list[Record]:
     """Return a record as stores take it: with lists or a range, and maps in short slices.
+
+    The large items of a `FiledFrame` are not read; each becomes a `FiledItem`.
 
     Parameters
     ----------
@@ -151,7 +177,10 @@ def unpacked(
     if isinstance(record, BatchEndRecord):
         ended = record.message
         are_large = isinstance(ended.data, Pickles) and not ended.data.are_small
-        data, head = _listed(ended.data, frames, as_views=as_views and are_large), ended.head
+        head = ended.head
+        # Only the first bytes of an item tell whether the head belongs to it.
+        read_bytes_max = INLINE_BYTES_MAX - 1 if head else ROW_PAYLOAD_BYTES_MAX
+        data = _listed(ended.data, frames, read_bytes_max, as_views=as_views and are_large)
         if frames and head and are_large:  # they may have their own
             data, head = [head + each if _lacks_head(each) else each for each in data], b""
         started_s, completed_s = ended.started_s, [*ended.completed_s]
@@ -167,7 +196,7 @@ def unpacked(
         return [record]
     message, items = record.message, record.message.items
     if not isinstance(items, RangeCalls):
-        items = _listed(items, frames, as_views=as_views)
+        items = _listed(items, frames, ROW_PAYLOAD_BYTES_MAX, as_views=as_views)
     records: list[Record] = []
     for start in range(0, len(items), SLICE_COUNT_MAX):
         part = slice(start, start + SLICE_COUNT_MAX)
@@ -183,36 +212,24 @@ def unpacked(
     return records
 
 
-def without_large_items(
-    records: Sequence[tuple[Record, Sequence[Buffer]]], absent: Container[str]
-) -> Iterator[tuple[Record, Sequence[Buffer]]]:
-    """Yield records with their frames; leave out large items that no client needs any more."""
-    ends = (each for each, _ in records if isinstance(each, BatchEndRecord))
-    ended = {(each.client, number) for each in ends for number in each.message.each_number}
-    for each, frames in records:
-        match each:
-            case _ if not frames or getattr(each, "client", "") in absent:
-                yield each, frames
-            case BatchEndRecord(_, end):
-                emptied = replace(end, data=[b""] * len(end.data), head=b"", frame_count=0)
-                shared = len(end.head) if getattr(end.data, "are_small", False) else 0
-                sizes = [shared + size for size in sizes_of(end.data)]
-                yield replace(each, message=emptied, sizes=sizes), ()
-            case SubmissionRecord(client, SubmitMap(first, items=items) as message) if all(
-                (client, number) in ended for number in range(first, first + len(items))
-            ):
-                message = replace(message, items=[b""] * len(items), frame_count=0)
-                yield replace(each, message=message, sizes=sizes_of(items)), ()
-            case _:
-                yield each, frames
-
-
-def _listed(items: Items, frames: Sequence[Buffer], *, as_views: bool) -> list[Any]:
+def _listed(
+    items: Items, frames: Sequence[Buffer], read_bytes_max: int, *, as_views: bool
+) -> list[Any]:
+    """Return the items; those over `read_bytes_max` are not read from a `FiledFrame`."""
     if not frames:
         return [*items]
-    view, bounds = view_of(frames[0]), accumulate(sizes_of(items), initial=0)
-    views = [view[start:end] for start, end in pairwise(bounds)]
-    return views if as_views else [*map(bytes, views)]
+    frame, sizes = frames[0], sizes_of(items)
+    starts = accumulate(sizes, initial=0)
+    filed = frame.ref if isinstance(frame, FiledFrame) else None
+    is_read = filed is None or min(sizes, default=0) <= read_bytes_max
+    view = view_of(frame if is_read else b"")
+    take = memoryview if as_views else bytes
+    return [
+        FiledItem(filed.segment, filed.offset + start, size)
+        if filed is not None and size > read_bytes_max
+        else take(view[start : start + size])
+        for start, size in zip(starts, sizes, strict=False)
+    ]
 
 
 def _lacks_head(item: Frame) -> bool:
@@ -261,13 +278,6 @@ def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
 
 _encode = msgspec.msgpack.Encoder().encode
 decode: Callable[[Frame | msgspec.Raw], Record] = msgspec.msgpack.Decoder(Record).decode
-
-
-def absent_in(raws: Sequence[msgspec.Raw]) -> list[SessionId]:
-    """Return the clients whose absence some records report, without decoding the others."""
-    start = _encode(AbsenceRecord(SessionId("")))[:-1]
-    found = (raw for raw in raws if memoryview(raw)[: len(start)] == start)
-    return [msgspec.msgpack.decode(raw, type=AbsenceRecord).client for raw in found]
 
 
 def encode(record: Record) -> msgspec.Raw:

@@ -51,13 +51,12 @@ from parallelz.protocol.messages import (
     StoreRecords,
     StoreTrouble,
 )
-from parallelz.store import pruning, record
+from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
     FOLDED_BYTES_MAX,
     FOLDED_COUNT_MAX,
-    FRAMES_BYTES_MAX,
     FULL_BYTES_MAX,
     SMALL_BYTES_MAX,
     URGENT_BYTES_MAX,
@@ -66,21 +65,21 @@ from parallelz.store.folding import (
 from parallelz.store.interface import DamageError, RecordError, Run, Store, StoreError
 from parallelz.store.query import QueryError
 from parallelz.store.record import Record
+from parallelz.store.room import Room
 from parallelz.store.time_limit import TimeLimit
 
 logger = logging.getLogger(__name__)
 
 RETRY_PERIOD_S = 1.0
 CULL_PERIOD_S = 10.0
+CULL_STEPS_MAX = 8  # at once, for what has just arrived
 REST_S = 0.5  # without records, after much data; see `Store.rest`
 WRITTEN_COUNT_MAX = 20_000  # records per transaction
-WRITTEN_BYTES_MAX = 64 * 1024 * 1024
 ANSWER_S = 20.0
 # Questions of users; the others have no time limit.
 BOUNDED = ("query", "page", "history", "runs", "engine_changes", "status")
 
 Unwritten = msgspec.Raw | record.WithFrames
-Absent = set[str] | None  # only these clients need their large items; None: all do
 Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
 
 
@@ -117,7 +116,8 @@ class Recorder:
         self._store: Store | None = None
         self._kept: list[Unwritten] = []
         self._rest_s = math.inf  # when to let the store rest
-        self._absent: set[str] = set()  # clients; see `record.AbsenceRecord`
+        self._room = Room.within(limits.bytes_max)
+        self._added_bytes = 0  # since the limits were checked for that reason
         self._folding = Folding()
         self._trouble: str | None = None  # the current error of the database
         self._retry_s = float("-inf")
@@ -158,7 +158,6 @@ class Recorder:
         for message in messages:
             if isinstance(message, StoreRecords):
                 raws = message.records
-                self._absent.update(record.absent_in(raws))
                 self._kept += (
                     record.with_their_frames(raws, frames) if message.frame_count else raws
                 )
@@ -216,13 +215,15 @@ class Recorder:
                 self._store = self._opened()
             if self._trouble is not None:
                 self._store.apply([])  # tests whether the database works again
+            step_bytes = min(self._room.step_bytes, self._store.written_bytes_max)
             while self._kept:
-                count = _fitting_count(self._kept, WRITTEN_BYTES_MAX)
+                count = _fitting_count(self._kept, step_bytes)
                 self._keep(self._store, self._kept[:count], now_s)
+                self._added_bytes += sum(map(len, self._kept[:count]))
                 del self._kept[:count]
                 self._make_room(self._store, now_s)
             if question is not None:
-                self._catch_up(self._store, now_s, is_stopping=question == "prepare_stop")
+                self._catch_up(self._store, now_s)
             elif now_s >= self._folding.due_s():
                 self._fold_some(self._store, now_s)
             elif self._rest_s <= now_s < self._cull_s:  # culling writes as much as folding
@@ -245,9 +246,6 @@ class Recorder:
             return
         self._hurry(store, now_s)
         self._fold_all(store)  # to keep the order
-        if (nbytes := sum(map(len, records))) > pruning.CULL_BYTES_MAX:
-            self._cull_s = now_s  # the one step after each call would fall behind
-            self._cull_for(store, nbytes, now_s)
         bad: list[Exception] = []
         _apply(store.apply, _decoded(records, bad, as_views=store.accepts_views), bad)
         self._lose(bad)
@@ -264,35 +262,26 @@ class Recorder:
         return not frames or (store.journals_frames and not any(map(is_gone, frames)))
 
     def _make_room(self, store: Store, now_s: float) -> None:
-        """Fold the oldest entries while the journal has too many large items; see `folding`."""
-        kept_bytes = self._limits.bytes_max or math.inf
-        absent = self._absent if kept_bytes <= FRAMES_BYTES_MAX else None
-        room = min(kept_bytes, FRAMES_BYTES_MAX)
-        step = int(min(room / 4, WRITTEN_BYTES_MAX))  # most tasks in it also end in it
-        while self._folding.frames_bytes_after(step) > room:
+        """Keep the history near its limits while much arrives; see `room`."""
+        while self._folding.frames_bytes > self._room.journal_bytes:
             self._hurry(store, now_s)
-            self._fold(store, step, absent)
+            self._fold(store, self._urgent_bytes)
+        if self._added_bytes >= self._room.step_bytes:
+            self._added_bytes, self._cull_s = 0, now_s
+            for _ in range(CULL_STEPS_MAX):
+                self._cull(store, now_s)
 
-    def _skip_surplus(self, store: Store) -> None:
-        """Fold the oldest entries without their large items, if later ones fill the history."""
-        if (kept_bytes := self._limits.bytes_max) is None:
-            return
-        while self._folding.frames_bytes_after(0) > kept_bytes:
-            self._fold(store, self._folding.frames_bytes - kept_bytes, self._absent)
-
-    def _catch_up(self, store: Store, now_s: float, *, is_stopping: bool) -> None:
+    def _catch_up(self, store: Store, now_s: float) -> None:
         """Turn the whole journal into rows for a question that is waiting."""
         if self._folding.is_busy:
             self._hurry(store, now_s)
             self._rest_s = now_s  # unless records arrive meanwhile, this is a pause
-        self._skip_surplus(store)
-        is_bulk = is_stopping and self._folding.frames_bytes > URGENT_BYTES_MAX
-        with store.bulk_load() if is_bulk else contextlib.nullcontext():
-            while nbytes := min(self._folding.frames_bytes, URGENT_BYTES_MAX):
-                # By turns, so that new items take the room of old ones in a full history.
-                self._cull_for(store, nbytes, now_s)
-                self._fold(store, URGENT_BYTES_MAX)
-            self._fold_all(store)
+        self._fold_all(store)
+
+    @property
+    def _urgent_bytes(self) -> int:
+        """How much of the journal to fold at once if somebody waits for it."""
+        return min(self._room.step_bytes, URGENT_BYTES_MAX)
 
     def _hurry(self, store: Store, now_s: float) -> None:
         if store.has_journal:
@@ -302,19 +291,16 @@ class Recorder:
     def _fold_some(self, store: Store, now_s: float) -> None:
         if self._folding.frames_bytes:
             self._hurry(store, now_s)
-            self._skip_surplus(store)
         self._fold(store, FULL_BYTES_MAX if self._folding.is_full else FOLDED_BYTES_MAX)
 
     def _fold_all(self, store: Store) -> None:
-        while self._folding and self._fold(store, URGENT_BYTES_MAX):
+        while self._folding and self._fold(store, self._urgent_bytes):
             pass
 
-    def _fold(
-        self, store: Store, bytes_max: int = FOLDED_BYTES_MAX, absent: Absent = None
-    ) -> bool:
+    def _fold(self, store: Store, bytes_max: int = FOLDED_BYTES_MAX) -> bool:
         """Turn the first entries of the journal into rows; return whether there were any."""
         bad: list[Exception] = []
-        entry_count = _fold_first(store, bad, bytes_max, absent)
+        entry_count = _fold_first(store, bad, bytes_max)
         if not entry_count:
             self._folding.clear()
             return False
@@ -332,7 +318,6 @@ class Recorder:
                 pass
             count = store.begin_run(self._run, self._wall_clock())
             limits = store.settle_limits(self._limits)
-            self._absent |= store.absent_clients() if store.has_journal else set()
             if store.pickle_version() > PICKLE_VERSION:
                 logger.warning(
                     "! a newer parallelz has recorded tasks in this history; update parallelz"
@@ -343,7 +328,7 @@ class Recorder:
             raise
         if limits.bytes_max is None and self._limits.bytes_max is not None:
             logger.info("= the history keeps having no size limit; history_max_bytes sets one")
-        self._limits = limits
+        self._limits, self._room = limits, Room.within(limits.bytes_max)
         if count:
             logger.warning("! marked %d unfinished tasks of earlier runs as lost", count)
         return store
@@ -377,11 +362,6 @@ class Recorder:
         self._answers.append((StoreTrouble("", self._lost_count), ()))
         self._trouble = None
         self._lost_count = 0
-
-    def _cull_for(self, store: Store, nbytes: int, now_s: float) -> None:
-        """Delete about as much from a full history as is about to be added."""
-        for _ in range(math.ceil(nbytes / pruning.CULL_BYTES_MAX)):
-            self._cull(store, now_s)
 
     def _cull(self, store: Store, now_s: float) -> None:
         """Delete some of the tasks that exceed the limits, if that is due."""
@@ -450,9 +430,7 @@ def fold_journal(store: Store) -> None:
         logger.warning("! tasks are missing, because %d records are lost: %s", len(bad), bad[0])
 
 
-def _fold_first(
-    store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX, absent: Absent = None
-) -> int:
+def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX) -> int:
     """Fold some entries and return their number; add errors of invalid records to `bad`."""
     journaled = store.journaled(FOLDED_COUNT_MAX, bytes_max)
     if journaled is None:
@@ -460,7 +438,7 @@ def _fold_first(
     raws: Iterable[Unwritten] = journaled.records
     if journaled.frames:
         raws = record.with_their_frames(journaled.records, iter(journaled.frames))
-    records = _decoded(raws, bad, absent, as_views=store.accepts_views)
+    records = _decoded(raws, bad, as_views=store.accepts_views)
     try:
         store.fold(journaled, records)
     except RecordError:
@@ -489,18 +467,14 @@ def _fitting_count(raws: Sequence[Unwritten], bytes_max: int) -> int:
 
 
 def _decoded(
-    raws: Iterable[Unwritten], bad: list[Exception], absent: Absent = None, *, as_views: bool
+    raws: Iterable[Unwritten], bad: list[Exception], *, as_views: bool
 ) -> list[Record]:
     """Decode records; append the errors of invalid ones to `bad`."""
-    pairs, records = [], []
+    records = []
     for raw in raws:
         try:
-            pairs.append((record.decode(_raw_of(raw)), _frames_of([raw])))
-        except DECODE_ERRORS as error:
-            bad.append(error)
-    for pair in pairs if absent is None else record.without_large_items(pairs, absent):
-        try:
-            records += record.unpacked(*pair, as_views=as_views)
+            decoded = record.decode(_raw_of(raw))
+            records += record.unpacked(decoded, _frames_of([raw]), as_views=as_views)
         except (SerializationError, *DECODE_ERRORS) as error:
             bad.append(error)
     return records

@@ -103,6 +103,9 @@ def frames_in(column: bytes | None) -> list[bytes]:
 REFUSAL = "refusal"
 """Key of a record that says why its pickles are withheld, and what to do."""
 
+MISSING = "missing"
+"""Key of a record that says which file should have its arguments or its result."""
+
 
 def ended_from(record: Mapping[str, Any]) -> tuple[TaskEnded, list[bytes]]:
     """Return the end of a task and the frames of that message.
@@ -145,6 +148,8 @@ def ended_from(record: Mapping[str, Any]) -> tuple[TaskEnded, list[bytes]]:
 
 
 def _why_missing(record: Mapping[str, Any]) -> str:
+    if MISSING in record:
+        return f"the result of {record['msg_id']} cannot be read: {record[MISSING]}"
     size = record["data_bytes"] or 0
     if size > PAYLOAD_BYTES_MAX:
         return (

@@ -25,11 +25,17 @@ from parallelz.protocol.messages import BatchEnded, SubmitMap
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
 from parallelz.store import shared_values
 from parallelz.store.query import Compare, Condition, Every, Some
-from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
+from parallelz.store.record import (
+    ROW_PAYLOAD_BYTES_MAX,
+    BatchEndRecord,
+    EndRecord,
+    Record,
+    SubmissionRecord,
+)
 from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, shared_by_tasks
 
 COUNT_MIN = 4  # fewer tasks cost less as rows
-TASK_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a slice
+TASK_BYTES_MAX = ROW_PAYLOAD_BYTES_MAX  # of the arguments or the result of a task in a slice
 SLICE_BYTES = 64 * 1024  # reading the payload of one task takes as long as reading this
 ROWS_COUNT_MAX = 40_000  # in memory at once
 

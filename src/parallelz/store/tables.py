@@ -98,10 +98,14 @@ class Tables(slices.Tables):
     ) -> list[dict[str, object]]:
         """Return the records of matching tasks for which the SQL `within` holds, too."""
         statement, values = self.selection(
-            [*map(column, keys)], condition, order, limit, within
+            [*map(self.column, keys)], condition, order, limit, within
         )
         rows = self.execute(statement, *values, *values)
         return [legible(dict(zip(keys, row, strict=False))) for row in rows]
+
+    def column(self, key: str) -> str:
+        """Return the expression that selects a key."""
+        return column(key)
 
     def page(
         self, condition: Condition, keys: Sequence[str], within: str

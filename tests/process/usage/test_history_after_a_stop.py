@@ -1,24 +1,29 @@
-"""The file that a stopped cluster leaves is a complete backup by itself."""
+"""The files that a stopped cluster leaves are a backup together."""
 
 import shutil
 
 import pytest
 
-from parallelz import Cluster
-from parallelz.store.folding import URGENT_BYTES_MAX
+from parallelz import Cluster, NotRecorded
 
 pytestmark = pytest.mark.process
 
-ITEM_BYTES = 500_000
 
-
-def test_a_copy_of_the_file_has_the_large_results_of_the_last_map(tmp_path):
-    numbers = range(2 * URGENT_BYTES_MAX // ITEM_BYTES)
+def test_a_copy_has_the_large_items_of_maps_or_names_their_file(tmp_path):
+    items = [bytes([number]) * 500_000 for number in range(8)]
     with Cluster(n=1, profile_dir=tmp_path / "first") as rc:
-        result = rc.load_balanced_view().map_async(lambda n: bytes([n]) * ITEM_BYTES, numbers)
-        values = result.get()
-    (file,) = tmp_path.glob("first/*.sqlite*")
+        result = rc.load_balanced_view().map_async(bytes, items)
+        assert result.get() == items
     (tmp_path / "copy").mkdir()
-    shutil.copy(file, tmp_path / "copy")
+    for file in tmp_path.glob("first/parallelz.sqlite*"):
+        shutil.copy(file, tmp_path / "copy")
     with Cluster(n=1, profile_dir=tmp_path / "copy") as rc:
-        assert rc.get_result(result.msg_ids).get() == values
+        assert rc.get_result(result.msg_ids[1:]).get() == items[1:]
+        copied = [*tmp_path.glob("copy/parallelz.sqlite-items-*")]
+        assert rc.resubmit(result.msg_ids[1:]).get() == items[1:]
+        for file in copied:
+            file.unlink()
+        with pytest.raises(LookupError, match=r"parallelz\.sqlite-items-\d+ is missing"):
+            rc.get_result(result.msg_ids[0]).get()
+        with pytest.raises(NotRecorded, match=r"parallelz\.sqlite-items-\d+ is missing"):
+            rc.resubmit(result.msg_ids[0])

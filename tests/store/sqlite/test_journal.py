@@ -29,21 +29,18 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.slices import Pickles
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, FOLDED_BYTES_MAX, QUIET_S
-from parallelz.store.interface import Journaled, RecordError, Run, StoreError
+from parallelz.store.interface import Journaled, RecordError, Run
 from parallelz.store.record import (
-    AbsenceRecord,
     BatchEndRecord,
     EndRecord,
     Record,
     SubmissionRecord,
     encode,
 )
-from parallelz.store.recorder import CULL_PERIOD_S, Recorder
-from parallelz.store.sqlite.journal_files import files_of
+from parallelz.store.recorder import Recorder
+from parallelz.store.sqlite.item_files import files_of
 from parallelz.store.sqlite.reader import up_to_date
 from parallelz.store.sqlite.store import SqliteStore
-
-with_item_files = pytest.mark.posix(reason="Windows keeps no large items in the journal")
 
 LATER = Run("second", "cluster")
 UNREADABLE = msgspec.Raw(msgspec.msgpack.encode("no record"))
@@ -129,7 +126,7 @@ def test_what_an_earlier_run_left_in_the_journal_was_lost_with_it(
     after.close()
 
 
-LARGE = [bytes([number]) * 20_000 for number in range(1, 5)]
+LARGE = [bytes([number]) * 8000 for number in range(1, 5)]  # frames, but rows take them
 
 
 def tell_large(recorder: Recorder, now_s: float, first: int = 0) -> None:
@@ -146,7 +143,6 @@ def payloads(path: Path) -> list[tuple[bytes, bytes]]:
         return db.execute("SELECT payload, data FROM records ORDER BY number").fetchall()
 
 
-@with_item_files
 def test_large_items_wait_in_a_file_until_nothing_more_comes(
     path: Path, recorder: Recorder
 ) -> None:
@@ -181,7 +177,6 @@ def test_large_items_are_found_by_any_name_of_the_history(path: Path, tmp_path: 
                 assert len(payloads(copy)) == len(LARGE)
 
 
-@with_item_files
 def test_a_reader_is_told_of_items_that_are_gone(
     path: Path, recorder: Recorder, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -191,8 +186,7 @@ def test_a_reader_is_told_of_items_that_are_gone(
         assert "tasks are missing" in caplog.text
 
 
-@pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 50_000)])
-@with_item_files
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 20_000)])
 def test_items_that_are_gone_are_reported_and_never_wrong(
     path: Path, recorder: Recorder, damage: Any
 ) -> None:
@@ -203,13 +197,12 @@ def test_items_that_are_gone_are_reported_and_never_wrong(
     assert payloads(path) == []
 
 
-@with_item_files
 def test_retries_on_a_full_disk_leave_no_files(path, recorder, monkeypatch) -> None:
     def refuse(_):
         raise OSError("no space left")
 
     with monkeypatch.context() as full:
-        full.setattr("parallelz.store.sqlite.journal_files.view_of", refuse)
+        full.setattr("parallelz.store.sqlite.item_files.view_of", refuse)
         with pytest.raises(AssertionError, match="no space left"):  # it reports the trouble
             tell_large(recorder, 1.0)
         for now_s in (2.0, 3.0):
@@ -219,82 +212,12 @@ def test_retries_on_a_full_disk_leave_no_files(path, recorder, monkeypatch) -> N
     assert len(everything(recorder)) == len(LARGE)
 
 
-def limited(path: Path) -> Recorder:
-    """Return a recorder whose history keeps the items of five maps from `tell_large`."""
-    return Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=800_000))
-
-
-@with_item_files
-def test_a_full_journal_leaves_out_the_items_that_the_history_would_remove(path: Path) -> None:
-    recorder = limited(path)
-    for number in range(20):
-        tell_large(recorder, 1.0, first=4 * number)
-        assert len(rows(path)) == 4 * max(number - 5, 0)
-    assert payloads(path) == [(None, None)] * 56
-    with closing(sqlite3.connect(path)) as db:
-        sizes = db.execute("SELECT DISTINCT status, payload_bytes, data_bytes FROM records")
-        assert sizes.fetchall() == [("ok", 20_000, 20_000)]
-        assert db.execute("SELECT count(*) FROM task_rows").fetchone() == (14,)  # slices
-    recorder.close()
-    assert payloads(path)[56:] == [(each, each) for each in LARGE] * 6
-
-
-@pytest.mark.parametrize("max_bytes", [100_000, 200_000])
-@with_item_files
-def test_a_full_journal_keeps_as_much_as_a_small_history(path: Path, max_bytes: int) -> None:
-    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=max_bytes))
-    for number in range(4):
-        tell_large(recorder, 1.0, first=4 * number)
-    recorder.close()
-    kept = [each for row in payloads(path) for each in row if each]
-    assert max_bytes <= sum(map(len, kept)) < max_bytes + 160_000
-
-
-@with_item_files
-def test_a_full_journal_keeps_the_arguments_of_unfinished_tasks(path: Path) -> None:
-    recorder = limited(path)
-    sent = SubmitMap(1000, F, 1.0, Pickles.of(map(len, LARGE), b""), frame_count=1)
-    records = StoreRecords([encode(SubmissionRecord("me", sent, "f", 1.0))], 1)
-    recorder.handle([records], 1.0, [b"".join(LARGE)])
+def test_many_items_become_rows_without_a_pause(path: Path) -> None:
+    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=16 * 200_000))
     for number in range(8):
         tell_large(recorder, 1.0, first=4 * number)
-    assert payloads(path)[:5] == [*((each, None) for each in LARGE), (None, None)]
-    ended = BatchEnded(1000, 0, [1.0] * 4, [1.0] * 4, sent.items, frame_count=1)
-    records = StoreRecords([encode(BatchEndRecord("me", ended, "e", 2.0))], 1)
-    recorder.handle([records], 1.0, [b"".join(LARGE)])
-    for number in range(8, 16):
-        tell_large(recorder, 1.0, first=4 * number)
-    assert rows(path)[:4] == ["ok"] * 4
-    assert [data for _, data in payloads(path)[:4]] == [None] * 4
+        assert 4 * (number + 1) - len(rows(path)) <= 12
     recorder.close()
-
-
-@pytest.mark.parametrize("when", ["to an earlier recorder", "before", "after"])
-@with_item_files
-def test_a_full_journal_keeps_results_that_nobody_has_received(
-    path: Path, monkeypatch: pytest.MonkeyPatch, when: str
-) -> None:
-    monkeypatch.setattr(SqliteStore, "cull", lambda *_: 0)
-    recorder = limited(path)
-    for number in range(8):
-        if number == (3 if when == "after" else 0):
-            tell(recorder, 1.0, AbsenceRecord("me"))
-        tell_large(recorder, 1.0, first=4 * number)
-        if not number and when == "to an earlier recorder":
-            recorder.close()
-            recorder = limited(path)
-    assert payloads(path) == [(each, each) for each in LARGE] * 2
-    recorder.close()
-
-
-@with_item_files
-def test_a_history_that_keeps_more_than_the_journal_gets_all_items(
-    path: Path, recorder: Recorder, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("parallelz.store.recorder.FRAMES_BYTES_MAX", 800_000)
-    for number in range(8):
-        tell_large(recorder, 1.0, first=4 * number)
-    assert payloads(path) == [(each, each) for each in LARGE] * 2
 
 
 def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeypatch) -> None:
@@ -303,8 +226,8 @@ def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeyp
     store = SqliteStore(path)
     recorder = Recorder(lambda: store, RUN, HistoryOptions(max_bytes=3_000_000))
     for now_s in (0.0, 100.0):  # the second map fills the history
-        for number in range(15):
-            tell_large(recorder, now_s, first=int(now_s) + 4 * number)
+        for number in range(38):
+            tell_large(recorder, now_s, first=2 * int(now_s) + 4 * number)
         moved_count = 0
         for step_s in range(2, 90):  # each step takes longer than a pause
             recorder.handle([], now_s + step_s)
@@ -313,16 +236,15 @@ def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeyp
             store._checkpointer.wait()
         assert moved_count == len([*filter(any, payloads(path))])  # nothing was culled later
         assert Path(f"{path}-wal").stat().st_size <= 500_000
-    assert 0 < moved_count < 120
+    assert 0 < moved_count < 304
     recorder.close()
 
 
-@pytest.mark.parametrize("has_item_files", [pytest.param(True, marks=with_item_files), False])
+@pytest.mark.parametrize("has_item_files", [True, False])
 def test_a_history_stays_small_if_maps_and_questions_leave_no_pause(
     path, monkeypatch, has_item_files
 ) -> None:
-    monkeypatch.setattr("parallelz.system.files.SHOWS_HOLES", has_item_files)
-    monkeypatch.setattr("parallelz.store.pruning.CULL_BYTES_MAX", 100_000)
+    monkeypatch.setattr(SqliteStore, "journals_frames", has_item_files)
     recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=3_000_000))
     items, frames = Pickles.of(map(len, LARGE), b""), [b"".join(LARGE)]
     for start in range(0, 800, 40):
@@ -337,21 +259,6 @@ def test_a_history_stays_small_if_maps_and_questions_leave_no_pause(
         recorder.handle([StoreRecords([*map(encode, records)], 20)], 0.0, frames * 20)
         assert len(everything(recorder)) == start + 40
     assert sum(len(each) for row in payloads(path) for each in row if each) < 6_000_000
-    recorder.close()
-
-
-@with_item_files
-def test_failing_to_cull_for_a_question_is_no_recovery(path, monkeypatch) -> None:
-    def cull(*_):
-        raise StoreError("cannot cull")
-
-    monkeypatch.setattr("parallelz.store.pruning.CULL_BYTES_MAX", 1000)
-    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=3_000_000))
-    tell_large(recorder, 0.0)
-    monkeypatch.setattr(SqliteStore, "cull", cull)
-    question = AskHistory(1, "query", msgspec.msgpack.encode({"query": {}, "keys": []}))
-    (trouble, _), (reply, _) = recorder.handle([question], CULL_PERIOD_S)
-    assert (trouble.text, reply.error.evalue) == ("cannot cull",) * 2
     recorder.close()
 
 

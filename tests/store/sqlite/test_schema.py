@@ -187,6 +187,8 @@ def test_the_room_of_data_that_an_earlier_version_removed_is_used_again(tmp_path
             "UPDATE slices SET results = NULL, arguments = NULL;"
             "UPDATE task_rows SET digest = NULL, data = NULL, payload = NULL;"
             "DROP TABLE loose_rows; PRAGMA user_version = 8;"
+            "DROP TABLE item_files; DROP TABLE payloads;"
+            "CREATE TABLE payloads (msg_id, part, data, frames, PRIMARY KEY (msg_id, part));"
         )
     with closing(SqliteStore(path)) as store:
         before = store.query({}, list(KEYS))

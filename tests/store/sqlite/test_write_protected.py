@@ -1,6 +1,7 @@
 """A history that its reader may not change, as in an archive or a colleague's profile."""
 
 import shutil
+import sqlite3
 import subprocess
 import sys
 from contextlib import closing
@@ -52,8 +53,11 @@ def test_what_another_reader_has_left_does_not_stop_recording(tmp_path):
 
 def test_a_file_that_may_be_half_written_is_refused(tmp_path):
     (tmp_path / "live").mkdir()
-    with closing(SqliteStore(tmp_path / "live/db")) as store, store.bulk_load():
+    with closing(SqliteStore(tmp_path / "live/db")) as store:
         store.apply([submission(1), end(1)])
+    with closing(sqlite3.connect(tmp_path / "live/db")) as db:  # as 0.3.0 did during a stop
+        db.execute("PRAGMA journal_mode = DELETE")
+        db.execute("DELETE FROM task_rows")
         path = shutil.copytree(tmp_path / "live", tmp_path / "killed") / "db"
     command = [*BOUND, sys.executable, "-c", READ, path]
     path.chmod(0o400)

@@ -53,22 +53,6 @@ def complaint_about_locks(path: Path) -> str:
     return ""
 
 
-def bypass_log(db: sqlite3.Connection) -> None:
-    """Lock others out until `db` closes, and let it write each new page once instead of twice.
-
-    A rollback journal replaces the write-ahead log. Transactions are as safe, but only pages
-    that were in use are copied. Nothing changes if another connection has the file open.
-    """
-    try:
-        db.execute("PRAGMA journal_mode = DELETE")
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
-            raise
-    else:
-        db.execute("PRAGMA locking_mode = EXCLUSIVE")  # or a reader could delay each commit
-        db.execute("PRAGMA synchronous = FULL")  # this journal needs it to survive a power loss
-
-
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Connect to a history; on a network file system, its recorder must have ended."""
     real = path.resolve()
@@ -89,7 +73,7 @@ def _open_protected(path: Path) -> sqlite3.Connection:
 
     Such a file would be write-protected, too, and keep the next cluster from recording.
     """
-    if Path(f"{path}-journal").exists():  # see `bypass_log`; the file may be half written
+    if Path(f"{path}-journal").exists():  # of 0.3.0; the file may be half written
         raise sqlite3.OperationalError(
             "its cluster is stopping, or was killed while it stopped; in the latter case, copy"
             f" all files named {path.name}* and make the copies writable"

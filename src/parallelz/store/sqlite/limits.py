@@ -5,6 +5,7 @@ from __future__ import annotations
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.store.interface import DEFINITIONS_BYTES_MAX
 from parallelz.store.pruning import CULL_COUNT_MAX, Old, Pruning
+from parallelz.store.sqlite import item_usage
 from parallelz.store.sqlite.tables import rewriting
 from parallelz.store.tables import Tables, listed
 
@@ -47,10 +48,11 @@ class SqlitePruning(Pruning):
         return count
 
     def size(self, tables: Tables) -> int:
-        """Return how much of the file is in use, without the journal, which is soon empty."""
+        """Return how much of all files is in use, without the records in the journal."""
         pages = tables.number("PRAGMA page_count") - tables.number("PRAGMA freelist_count")
         journal_bytes = tables.number("SELECT sum(length(data)) FROM journal")
-        return pages * tables.number("PRAGMA page_size") - journal_bytes
+        items_bytes = item_usage.used_bytes(tables) + item_usage.journal_bytes(tables)
+        return pages * tables.number("PRAGMA page_size") - journal_bytes + items_bytes
 
     def forgot(self, tables: Tables, doomed: list[Old], *, keeps_rows: bool) -> None:
         """See `Pruning.forgot`."""

@@ -12,6 +12,7 @@ import sqlite3
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import chain
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from parallelz.store.recorder import fold_journal
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.file import open_for_reading
-from parallelz.store.sqlite.journal_files import files_of
+from parallelz.store.sqlite.item_files import ItemFiles, files_of
 from parallelz.store.sqlite.store import SqliteStore
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
 from parallelz.store.tables import listed
@@ -43,6 +44,11 @@ PRAGMA temp_store = MEMORY;
 CREATE TEMP VIEW single_records AS SELECT *, NULL AS peak_memory FROM main.single_records;
 CREATE TEMP VIEW sliced_records AS SELECT *, NULL AS peak_memory FROM main.sliced_records;
 """
+_WITHOUT_ITEM_FILES = """
+PRAGMA temp_store = MEMORY;
+CREATE TEMP VIEW payloads AS SELECT *, NULL AS file, NULL AS start, NULL AS size
+    FROM main.payloads;
+"""
 _ROWS = "SELECT rowid, coalesce(count, 1) FROM task_rows WHERE"
 _PENDING_ROWS = f"{_ROWS} status = '{PENDING}' AND run = ? ORDER BY rowid"
 _ENDED = f"AND run = ? AND status <> '{PENDING}'"
@@ -61,6 +67,10 @@ class SqliteReader(Store):
 
     def __init__(self, path: Path) -> None:
         self.path = path
+
+    @cached_property
+    def _files(self) -> ItemFiles:
+        return ItemFiles(self.path)
 
     @contextlib.contextmanager
     def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
@@ -81,7 +91,7 @@ class SqliteReader(Store):
                 add_functions(db)
                 db.set_progress_handler(lambda: time.monotonic() > until_s, PROGRESS_STEPS)
                 db.execute("BEGIN")
-                yield SqliteTables(db)
+                yield SqliteTables(db, self._files.read)
         except sqlite3.Error as error:
             if time.monotonic() > until_s:
                 text = f"the question was given up after {TIMEOUT_S:g} s"
@@ -99,6 +109,8 @@ class SqliteReader(Store):
             db.executescript(_WITHOUT_SLICES)
         elif version == schema.SLICES_VERSION:
             db.executescript(_WITHOUT_PEAK_MEMORY)
+        if version < schema.ITEM_FILES_VERSION:
+            db.executescript(_WITHOUT_ITEM_FILES)
 
     def _tasks_of(self, run: int | None) -> str:
         """See `Store._tasks_of`. There is an index of times, but none of runs."""
@@ -137,7 +149,7 @@ def up_to_date(path: Path) -> Iterator[Path]:
         if needs_copy:
             for file in files_of(path).values():
                 link_or_copy(file, Path(directory, file.name))
-            with contextlib.closing(SqliteStore(copy)) as store:
+            with contextlib.closing(SqliteStore(copy, is_unpickled=False)) as store:
                 fold_journal(store)
         yield copy if needs_copy else path
 

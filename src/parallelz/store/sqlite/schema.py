@@ -2,8 +2,9 @@
 
 The view `tasks` has a row for each task: those in `task_rows`, and those in slices (see
 `slices`). `records` adds their large payloads, which are in a separate table so that
-most queries need not read them, and their `shared_values`. `journal` contains the latest
-records as they arrived. Never change the tables of a version; add a new version instead.
+most queries need not read them, and their `shared_values`. The large items of maps are in
+`item_files`, which SQL cannot read. `journal` contains the latest records as they arrived.
+Never change the tables of a version; add a new version instead.
 
 Views hold no data, and a migration always ends at the latest version. So only one creates
 them: a version that changes them takes this over, and drops those of all earlier ones first.
@@ -16,8 +17,9 @@ from collections.abc import Iterator
 
 from parallelz.store.interface import StoreError
 
-VERSION = 9
+VERSION = 10
 SLICES_VERSION = 7  # the first one with slices
+ITEM_FILES_VERSION = 10  # the first one whose rows refer to `item_files`
 PAGE_BYTES = 16 * 1024  # large results are written twice as fast as with SQLite's 4 KiB
 
 # Large columns come last, because SQLite reads a row only up to the needed column.
@@ -174,7 +176,7 @@ END;
 # The casts give columns the affinities that they have in `task_rows`. Without them, comparisons
 # with text, which `strftime` returns, are wrong.
 _EIGHTH = f"""
-ALTER TABLE journal ADD COLUMN extent BLOB;  -- msgpack: see `journal_files`
+ALTER TABLE journal ADD COLUMN extent BLOB;  -- msgpack: see `item_files`
 ALTER TABLE task_rows ADD COLUMN peak_memory INTEGER;
 DROP VIEW IF EXISTS tasks;
 DROP VIEW IF EXISTS records;
@@ -213,6 +215,19 @@ END;
 """
 # Rows up to `last` may still take the room of data that they have lost; see `limits.tighten`.
 _NINTH = "CREATE TABLE loose_rows AS SELECT max(rowid) AS last FROM task_rows;"
+# A payload with a `file` is that part of one of the `item_files`, and has no `data`. No trigger
+# counts new ones, because SQLite would then copy several pages for each.
+_TENTH = """
+ALTER TABLE payloads ADD COLUMN file INTEGER;
+ALTER TABLE payloads ADD COLUMN start INTEGER;
+ALTER TABLE payloads ADD COLUMN size INTEGER;
+CREATE INDEX payloads_by_file ON payloads (file) WHERE file IS NOT NULL;
+CREATE TABLE item_files (file INTEGER PRIMARY KEY, used_bytes INTEGER NOT NULL);
+CREATE TRIGGER a_deleted_payload_leaves_its_file AFTER DELETE ON payloads WHEN OLD.file BEGIN
+    UPDATE item_files SET used_bytes = used_bytes - OLD.size WHERE file = OLD.file;
+    DELETE FROM item_files WHERE file = OLD.file AND used_bytes = 0;
+END;
+"""
 # Views that are older than `slices`, and yet name `task_rows`, with their triggers.
 _REDIRECTED = """
 SELECT type, name, sql FROM sqlite_master WHERE tbl_name COLLATE NOCASE IN (
@@ -221,7 +236,10 @@ SELECT type, name, sql FROM sqlite_master WHERE tbl_name COLLATE NOCASE IN (
 ) ORDER BY rowid
 """
 # Item n migrates from version n to n + 1; version 0 has no tables.
-_MIGRATIONS = (_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH, _SIXTH, _SEVENTH, _EIGHTH, _NINTH)
+_MIGRATIONS = (
+    *(_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH),
+    *(_SIXTH, _SEVENTH, _EIGHTH, _NINTH, _TENTH),
+)
 
 
 def version_of(db: sqlite3.Connection, path: object) -> int:

@@ -4,7 +4,7 @@ Records first go into the table `journal`, one row for any number of records. Th
 of tasks when the recorder has time. By then most tasks have ended and need only one INSERT;
 otherwise the end is an UPDATE. Because of write-ahead logging, readers such as `sqlite3` at a
 prompt do not disturb the recorder. Transactions survive the death of any process; only a crash
-of the machine can lose the last ones.
+of the machine can lose the last ones. The large items of maps are in `item_files`.
 
 After an error that is not transient, the connection is closed, and the next call opens a new
 one. A damaged file is moved aside first, and a deleted or replaced file is abandoned. Then the
@@ -14,6 +14,7 @@ current call raises a `DamageError`, and the next call creates a new file.
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import os
 import sqlite3
@@ -38,23 +39,23 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import Condition
 from parallelz.store.record import Record
+from parallelz.store.room import Room
 from parallelz.store.slices import write
-from parallelz.store.sqlite import schema
+from parallelz.store.sqlite import item_usage, schema
 from parallelz.store.sqlite.file import (
     Checkpointer,
-    bypass_log,
     complaint_about_locks,
     open_for_writing,
 )
-from parallelz.store.sqlite.journal_files import Extent, JournalFiles
+from parallelz.store.sqlite.item_files import ItemFiles, files_of
 from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions, tighten
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
 from parallelz.system import files, privacy
-from parallelz.system.mounts import mount_of
+
+logger = logging.getLogger(__name__)
 
 CACHE_SIZE_KIB = 32 * 1024
 LOG_BYTES = 16 * 1024 * 1024  # a larger write-ahead log is moved into the file
-HURRIED_LOG_BYTES = 256 * 1024 * 1024
 VACUUM_PAGES = 2000
 PROGRESS_STEPS = 1_000_000  # instructions of SQLite's virtual machine, about 10 ms
 
@@ -73,12 +74,10 @@ _REFUSALS = (
     OverflowError,
     UnicodeEncodeError,
 )
-_decode_extent = msgspec.msgpack.Decoder(Extent).decode
 _decode_entry = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 _APPEND = "INSERT INTO journal (run, count, data, version, extent) VALUES (?, ?, ?, ?, ?)"
 _JOURNAL = "SELECT number, run, count, data, version, extent FROM journal ORDER BY number"
-_EXTENTS = "SELECT extent FROM journal WHERE extent IS NOT NULL"
 
 
 class SqliteStore(Store):
@@ -88,6 +87,8 @@ class SqliteStore(Store):
     ----------
     path
         The file. It is created for its owner only. Its directory must exist.
+    is_unpickled
+        Whether the items of maps will be unpickled, so that their files must be the user's.
 
     Raises
     ------
@@ -98,19 +99,18 @@ class SqliteStore(Store):
     """
 
     has_journal = True
+    journals_frames = True
     accepts_views = True
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, is_unpickled: bool = True) -> None:
         self._path = path
         self._db: sqlite3.Connection | None = None
         self._log_path = Path(f"{path}-wal")
         self._place = self._log_place = _NOWHERE  # identities of the open files
         self._pruning = SqlitePruning()
         self._checkpointer = Checkpointer(path)
-        self._files = JournalFiles(path)
-        # Over a network, the log might survive a crash of this host, and parts of a file not.
-        # Windows would not show which parts those are.
-        self.journals_frames = files.SHOWS_HOLES and not mount_of(path).is_network
+        self._files = ItemFiles(path, _check_access) if is_unpickled else ItemFiles(path)
+        self._room = Room.within(None)
         with self._failures():
             self._connected()
 
@@ -132,10 +132,11 @@ class SqliteStore(Store):
             db.execute("PRAGMA synchronous = NORMAL")
             # Some builds overwrite freed pages, and so would write the whole journal twice.
             db.execute("PRAGMA secure_delete = FAST")
-            db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
-            _limit_log(db, LOG_BYTES)
+            self._limit_log(db)
             if self._run is not None:
-                self._run_number = self._register(SqliteTables(db), *self._run)
+                self._run_number = self._register(
+                    SqliteTables(db, self._files.read), *self._run
+                )
             db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
             self._place, self._log_place = _place_of(self._path), _place_of(self._log_path)
         except BaseException as error:
@@ -148,10 +149,7 @@ class SqliteStore(Store):
         return db
 
     def _check_owner(self) -> None:
-        """Create a missing file, and refuse one that other users own or can change.
-
-        Its content is unpickled, so they could run code as this user.
-        """
+        """Create a missing file, and refuse one that other users own or can change."""
         # Programs such as sqlite3 leave these write-protected if they read a protected history.
         for side in (self._log_path, Path(f"{self._path}-shm")):
             with contextlib.suppress(OSError):
@@ -164,19 +162,17 @@ class SqliteStore(Store):
                 if flags:
                     raise
                 continue  # the log does not exist yet
-            access = privacy.access_of(descriptor)
-            os.close(descriptor)
-            if not access.has_trusted_owner:
-                raise StoreError(
-                    f"{path} belongs to another user ({access.owner}), who could make this"
-                    " process run any code; move the file away"
-                )
-            if access.others_may_write:
-                raise StoreError(
-                    f"other users can change {path} and so make this process run any code;"
-                    " move the file away or, if you trust its content, run"
-                    f" {privacy.command_to_close(path)}"
-                )
+            try:
+                _check_access(path, descriptor)
+            finally:
+                os.close(descriptor)
+
+    def _limit_log(self, db: sqlite3.Connection, *, is_hurried: bool = False) -> None:
+        usual_bytes = min(LOG_BYTES, self._room.log_bytes)
+        nbytes = self._room.log_bytes if is_hurried else usual_bytes
+        (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+        db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
+        db.execute(f"PRAGMA journal_size_limit = {usual_bytes}")
 
     def _check_place(self) -> None:
         """Abandon the open file if it was deleted or replaced."""
@@ -221,6 +217,8 @@ class SqliteStore(Store):
             for suffix in ("", "-wal", "-shm", "-journal"):
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(f"{self._path}{suffix}", f"{aside}{suffix}")
+            for number, file in files_of(self._path).items():
+                files.rename(file, Path(f"{aside}-items-{number}"))
         except OSError as error:
             return StoreError(
                 f"{text}; move the file away, because this process cannot: {error}"
@@ -239,7 +237,7 @@ class SqliteStore(Store):
             if writes:
                 db.execute("BEGIN IMMEDIATE")
             with db:  # commits, or rolls back
-                yield SqliteTables(db, self._run_number)
+                yield SqliteTables(db, self._files.read, self._run_number)
             if writes:
                 self._check_place()
 
@@ -252,9 +250,16 @@ class SqliteStore(Store):
 
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`. All runs in a file belong to one cluster."""
-        with self._tables(writes=True) as tables:
-            self._remove_folded(tables)  # what a killed recorder has left
+        self._remove_unused_files()  # what a killed recorder has left
         return super().begin_run(run, now_s)
+
+    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
+        """See `Store.settle_limits`."""
+        limits = super().settle_limits(wanted)
+        self._room = Room.within(limits.bytes_max)
+        with self._failures():
+            self._limit_log(self._connected())
+        return limits
 
     # -- keeping ---------------------------------------------------------------------------
 
@@ -262,7 +267,10 @@ class SqliteStore(Store):
         """See `Store.append`."""
         data = msgspec.msgpack.encode(records)
         with self._tables(writes=True) as tables:
-            extent = msgspec.msgpack.encode(self._files.append(frames)) if frames else None
+            extent = None
+            if frames:
+                written = self._files.append(frames, self._room.file_bytes)
+                extent = msgspec.msgpack.encode(written)
             tables.execute(_APPEND, tables.run, len(records), data, record.VERSION, extent)
 
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
@@ -277,7 +285,7 @@ class SqliteStore(Store):
                         f"the journal in {self._path} has version {version}, which this"
                         " parallelz cannot read; update parallelz, or move the file away"
                     )
-                extent = None if where is None else _decode_extent(where)
+                extent = None if where is None else item_usage.decode_extent(where)
                 nbytes += len(data) + (0 if extent is None else sum(extent.sizes))
                 is_full = len(records) + count > count_max or nbytes > bytes_max
                 if entry_count and (of_run != run or is_full):
@@ -297,19 +305,14 @@ class SqliteStore(Store):
             write(tables, records)
             tables.execute("DELETE FROM journal WHERE number <= ?", journaled.last)
         if journaled.frames:
-            with contextlib.suppress(sqlite3.Error):  # it is done; the next fold tries again
-                self._remove_folded(tables)
-
-    def _remove_folded(self, tables: SqliteTables) -> None:
-        """Remove the files that no entry of the journal needs."""
-        with contextlib.suppress(OSError):
-            self._files.keep_only({extent.file for extent in _extents(tables)})
+            with _postponed():
+                self._remove_unused_files()
 
     def hurry(self) -> None:
         """Let the write-ahead log grow, because moving it into the file waits for the disk."""
         self._checkpointer.is_due = True
         with self._failures():
-            _limit_log(self._connected(), HURRIED_LOG_BYTES)
+            self._limit_log(self._connected(), is_hurried=True)
 
     def rest(self) -> bool:
         """Begin to move the write-ahead log into the file; shorten the log when it is moved."""
@@ -320,35 +323,26 @@ class SqliteStore(Store):
             if not self._checkpointer.is_due:
                 _shorten_log(db)
                 return True
-            _limit_log(db, LOG_BYTES)
+            self._limit_log(db)
             self._checkpointer.start(db)
         return False
-
-    @contextlib.contextmanager
-    def bulk_load(self) -> Iterator[None]:
-        """Write straight into the file, unless another program has it open."""
-        with self._failures():
-            self._checkpointer.wait()
-            bypass_log(self._connected())
-        try:
-            yield
-            with self._failures():  # now, because a waiting reader could prevent it later
-                self._connected().execute("PRAGMA journal_mode = WAL")
-        finally:
-            self.close()  # the next call connects with the usual settings
 
     # -- forgetting ------------------------------------------------------------------------
 
     def delete(self, condition: Condition) -> int:
-        """See `Store.delete`. The file shrinks."""
+        """See `Store.delete`. The files shrink."""
         count = super().delete(condition)
+        with self._tables() as tables:
+            room = Room.within(self._pruning.size(tables))
+        while self._give_up_a_file(room.unused_bytes):
+            pass
         with self._failures():
             self._checkpointer.wait()
             _give_back(self._connected())
         return count
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
-        """See `Store.cull`. The file shrinks, unless version 1 of the tables created it."""
+        """See `Store.cull`. The files shrink, except a database of version 1 of the tables."""
         with self._tables() as tables:
             is_full = self._pruning.size(tables) > (limits.bytes_max or math.inf)
         count = 0
@@ -360,15 +354,44 @@ class SqliteStore(Store):
         count = count or super().cull(limits, now_s)
         if count or is_full:
             self._shrink()
-        return count
+        return count + self._give_up_a_file(self._room.unused_bytes)
+
+    def _remove_unused_files(self) -> None:
+        with self._tables(writes=True) as tables, contextlib.suppress(OSError):
+            item_usage.remove_unused(tables, self._files)
+
+    def _give_up_a_file(self, unused_bytes_max: int) -> bool:
+        """Remove unused files, or move the items out of a sparse one; return whether it did."""
+        with self._tables() as tables:
+            number = item_usage.sparsest(tables, self._files, unused_bytes_max)
+            if number is None:
+                return False
+            is_used = tables.number("SELECT count(*) FROM item_files WHERE file = ?", number)
+        self._remove_unused_files()  # first, because the disk may be full
+        if is_used:
+            with _postponed():
+                self._move_items(number)
+        with self._failures():
+            return number not in self._files.numbers()
+
+    def _move_items(self, number: int) -> None:
+        """Replace a file of items, so that even a power failure loses none."""
+        with self._failures():
+            self._connected().execute("PRAGMA synchronous = FULL")
+            try:
+                with self._tables(writes=True) as tables:
+                    item_usage.move_items(tables, self._files, number, self._room.file_bytes)
+            finally:
+                self._connected().execute("PRAGMA synchronous = NORMAL")
+            self._files.remove([number])
 
     def _shrink(self) -> None:
-        """Give some free pages back, except those that the journal's items are about to fill.
+        """Give some free pages back, except those that the journal's items may soon fill.
 
         The file shrinks by moving its last pages, which writes the latest data once more.
         """
         with self._tables() as tables:
-            awaited_bytes = sum(sum(extent.sizes) for extent in _extents(tables))
+            awaited_bytes = min(item_usage.journal_bytes(tables), self._room.step_bytes)
             awaited_count = awaited_bytes // tables.number("PRAGMA page_size")
             count = min(tables.number("PRAGMA freelist_count") - awaited_count, VACUUM_PAGES)
         if count > 0:
@@ -377,14 +400,34 @@ class SqliteStore(Store):
                 self._connected().executescript(f"PRAGMA incremental_vacuum({count})")
 
 
-def _extents(tables: SqliteTables) -> list[Extent]:
-    """Return where the large items of the journal are."""
-    return [_decode_extent(each) for (each,) in tables.execute(_EXTENTS)]
+@contextlib.contextmanager
+def _postponed() -> Iterator[None]:
+    """Ignore a failure to free room, because the next `cull` tries again."""
+    try:
+        yield
+    except DamageError:
+        raise
+    except StoreError as error:
+        logger.info("= the files of items cannot shrink now: %s", error)
 
 
-def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
-    (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
-    db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
+def _check_access(path: Path, descriptor: int) -> None:
+    """Raise StoreError if other users own a file or can change it.
+
+    Its content is unpickled, so they could run code as this user.
+    """
+    access = privacy.access_of(descriptor)
+    if not access.has_trusted_owner:
+        raise StoreError(
+            f"{path} belongs to another user ({access.owner}), who could make this"
+            " process run any code; move the file away"
+        )
+    if access.others_may_write:
+        raise StoreError(
+            f"other users can change {path} and so make this process run any code;"
+            " move the file away or, if you trust its content, run"
+            f" {privacy.command_to_close(path)}"
+        )
 
 
 def _shorten_log(db: sqlite3.Connection) -> None:

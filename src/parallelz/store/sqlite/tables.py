@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
+from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId
 from parallelz.store.interface import ITEM_KEYS
 from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Kind, column
+from parallelz.store.record import ROW_PAYLOAD_BYTES_MAX, FiledItem
+from parallelz.store.restored import MISSING
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -27,7 +31,7 @@ from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, P
 from parallelz.store.tables import Tables
 from parallelz.store.tags import is_tag, name_of
 
-ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
+logger = logging.getLogger(__name__)
 
 _LARGE_PARTS = {"payload": 0, "data": 1}
 _RENEW_FUNCTION = (  # so that the functions are in the order in which they came last
@@ -39,11 +43,21 @@ _END_PENDING = (
 )
 # The first values are kept. The row shows whether its payload is in the other table.
 _PUT_LARGE = (
-    "INSERT OR IGNORE INTO payloads SELECT msg_id, {part}, ?, ? FROM task_rows"
+    "INSERT OR IGNORE INTO payloads SELECT msg_id, {part}, ?, ?, ?, ?, ? FROM task_rows"
     " WHERE {name}_bytes = ? AND msg_id = ? AND {name} IS NULL"
 )
+_USE_FILES = """INSERT INTO item_files SELECT file, sum(size) FROM payloads NOT INDEXED
+    WHERE rowid > ? AND file IS NOT NULL GROUP BY file
+    ON CONFLICT (file) DO UPDATE SET used_bytes = used_bytes + excluded.used_bytes"""
 _HAS_LARGE = """EXISTS (SELECT 1 FROM payloads AS p
-    WHERE p.msg_id = tasks.msg_id AND p.part = {:d} AND typeof(p.data) != 'null')"""
+    WHERE p.msg_id = tasks.msg_id AND p.part = {:d}
+    AND (typeof(p.data) != 'null' OR p.file IS NOT NULL))"""
+# A payload is a blob. One that is in a file is selected as a string with its `FiledItem`.
+_WITH_FILED = {
+    name: f"""coalesce({name}, (SELECT file || ' ' || start || ' ' || size FROM payloads AS p
+        WHERE p.msg_id = tasks.msg_id AND p.part = {part}))"""
+    for name, part in _LARGE_PARTS.items()
+}
 _PUT_ROW = (
     f"INSERT INTO task_rows (rowid, {', '.join(ROW_COLUMNS)})"
     f" VALUES (?{', ?' * len(ROW_COLUMNS)})"
@@ -61,8 +75,9 @@ _READ = (
     " FROM task_rows JOIN slices USING (msg_id) WHERE task_rows.rowid = ?"
 )
 _ANY_ROW = "SELECT 1 FROM task_rows WHERE msg_id BETWEEN ? AND ? AND length(msg_id) = ? LIMIT 1"
+_RESTORED = ", ".join(_WITH_FILED.get(key, key) for key in RESTORED_KEYS)
 _PENDING = f"""
-SELECT number, NULL, NULL, NULL, NULL, {", ".join(RESTORED_KEYS)} FROM single_records
+SELECT number, NULL, NULL, NULL, NULL, {_RESTORED} FROM single_records AS tasks
     WHERE run = ?1 AND status = '{PENDING}' AND number > ?2
 UNION ALL SELECT task_rows.rowid, range_start, range_step, items, arguments,
     {", ".join(RESTORED_KEYS)} FROM task_rows CROSS JOIN slices USING (msg_id)
@@ -85,7 +100,13 @@ def rewriting(of_slices: Sequence[str] = (), of_rows: Sequence[str] = ()) -> tup
 
 
 class SqliteTables(Tables):
-    """The tables of an SQLite database, for a run."""
+    """The tables of an SQLite database, for a run.
+
+    Parameters
+    ----------
+    read_item
+        See `ItemFiles.read`.
+    """
 
     NEXT_ROWID = (
         "coalesce((SELECT rowid + coalesce(count, 1) FROM task_rows"
@@ -99,7 +120,10 @@ class SqliteTables(Tables):
         *rewriting(["results", "arguments"], DATA_COLUMNS),
     )
 
-    def __init__(self, db: sqlite3.Connection, run: int = 0) -> None:
+    def __init__(
+        self, db: sqlite3.Connection, read_item: Callable[[FiledItem], bytes], run: int = 0
+    ) -> None:
+        self._read_item = read_item
         self.run = run
         self._db = db
         self._next_rowid = 0  # 0: unknown
@@ -113,9 +137,24 @@ class SqliteTables(Tables):
         if rows:
             self._db.executemany(statement, rows)
 
-    def pending(self, after: int) -> Iterable[Row]:
+    def pending(self, after: int) -> Iterator[Row]:
         """See `Tables.pending`."""
-        return self.execute(_PENDING, self.run, after)
+        count = len(RESTORED_KEYS)
+        for row in self.execute(_PENDING, self.run, after):
+            task = self._with_items(dict(zip(RESTORED_KEYS, row[-count:], strict=True)))
+            if missing := task.pop(MISSING, None):
+                logger.error("! the arguments of %s are lost: %s", task["msg_id"], missing)
+            yield (*row[:-count], *task.values())
+
+    def _with_items(self, record: dict[str, object]) -> dict[str, object]:
+        """Read the payloads of a record that are in files, or note why they are `MISSING`."""
+        for name in _LARGE_PARTS:
+            if isinstance(place := record.get(name), str):
+                try:
+                    record[name] = self._read_item(FiledItem(*map(int, place.split())))
+                except SerializationError as error:
+                    record[name], record[MISSING] = None, str(error)
+        return record
 
     def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
         """See `Tables.slices_between`."""
@@ -165,16 +204,38 @@ class SqliteTables(Tables):
             zip(*used.values(), strict=True),
         )
         for name, part in _LARGE_PARTS.items():
-            self.put_each(_PUT_LARGE.format(name=name, part=part), large[name])
+            self.put_payloads(_PUT_LARGE.format(name=name, part=part), large[name])
+
+    def put_payloads(self, statement: str, rows: Sequence[Row]) -> None:
+        """Run a statement that inserts into `payloads`, and count the items in files."""
+        if rows:
+            last = self.number("SELECT max(rowid) FROM payloads")
+            self.put_each(statement, rows)
+            self.execute(_USE_FILES, last)
+
+    def column(self, key: str) -> str:
+        """See `Tables.column`."""
+        return _WITH_FILED.get(key) or column(key)
+
+    def select(
+        self,
+        condition: Condition,
+        keys: Sequence[str],
+        order: Sequence[str],
+        limit: int | None,
+        within: str,
+    ) -> list[dict[str, object]]:
+        """See `Tables.select`."""
+        return [*map(self._with_items, super().select(condition, keys, order, limit, within))]
 
     def page(
         self, condition: Condition, keys: Sequence[str], within: str
     ) -> list[dict[str, object]]:
         """See `Tables.page`. What the tasks of a slice share is read once."""
         single, sliced, values = self.sources(condition, within)
-        columns = ", ".join(map(column, keys))
+        columns = ", ".join(map(self.column, keys))
         rows = self.execute(f"SELECT {columns} FROM {single}", *values)
-        records = [legible(dict(zip(keys, row, strict=True))) for row in rows]
+        records = [self._with_items(legible(dict(zip(keys, row, strict=True)))) for row in rows]
         items = self.execute(
             f"SELECT stored_row, {', '.join(ITEM_KEYS)} FROM {sliced}", *values
         )
@@ -237,8 +298,11 @@ def _taken_out(columns: dict[str, Any], name: str) -> list[Row]:
     data, frames, sizes = (list(columns[each]) for each in names)
     large: list[Row] = []
     for at in [at for at, size in enumerate(sizes) if size and size > ROW_PAYLOAD_BYTES_MAX]:
-        if data[at] is not None:  # otherwise only its size was recorded
-            large.append((data[at], frames[at], sizes[at], columns["msg_id"][at]))
+        if (item := data[at]) is not None:  # otherwise only its size was recorded
+            stored: Row = (item, frames[at], None, None, None)
+            if isinstance(item, FiledItem):
+                stored = (None, None, item.file, item.start, item.size)
+            large.append((*stored, sizes[at], columns["msg_id"][at]))
             data[at] = frames[at] = None
     columns.update(zip(names, (tuple(data), tuple(frames)), strict=False))
     return large

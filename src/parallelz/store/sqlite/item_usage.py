@@ -1,0 +1,84 @@
+"""Finds out which parts of the `item_files` are in use, and frees the others."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+from msgspec.structs import astuple
+
+from parallelz.errors import SerializationError
+from parallelz.store.record import FiledItem
+from parallelz.store.sqlite.item_files import Extent, ItemFiles
+from parallelz.store.sqlite.tables import SqliteTables
+from parallelz.store.tables import Tables
+
+decode_extent = msgspec.msgpack.Decoder(Extent).decode
+
+_EXTENTS = "SELECT extent FROM journal WHERE extent IS NOT NULL"
+_ITEMS = "SELECT msg_id, part, start, size FROM payloads WHERE file = ? ORDER BY start"
+_PUT_ITEM = "INSERT INTO payloads (msg_id, part, file, start, size) VALUES (?, ?, ?, ?, ?)"
+
+
+def journal_bytes(tables: Tables) -> int:
+    """Return the size of the items that the journal refers to."""
+    return sum(sum(extent.sizes) for extent in _extents(tables))
+
+
+def used_bytes(tables: Tables) -> int:
+    """Return the size of the items that tasks refer to."""
+    return tables.number("SELECT sum(used_bytes) FROM item_files")
+
+
+def remove_unused(tables: Tables, files: ItemFiles) -> None:
+    """Remove the files that nothing refers to.
+
+    Call this in a writing transaction that has changed nothing: it is too late for a rollback
+    afterwards, and no other recorder can begin a file meanwhile.
+    """
+    files.remove(files.numbers() - _awaited(tables) - _used(tables).keys())
+
+
+def sparsest(tables: Tables, files: ItemFiles, unused_bytes_max: int) -> int | None:
+    """Return the file to give up, if any: one that is unused, or the one that is used least.
+
+    Parameters
+    ----------
+    unused_bytes_max
+        Files that are partly used stay while their other parts take no more than this.
+    """
+    used, numbers = _used(tables), files.numbers() - _awaited(tables)
+    if unused := numbers - used.keys():
+        return min(unused)
+    partly = {at: size for at in numbers if (size := files.size(at)) > used[at]}
+    if sum(size - used[at] for at, size in partly.items()) <= unused_bytes_max:
+        return None
+    return min(partly, key=lambda at: used[at] / partly[at])
+
+
+def move_items(tables: SqliteTables, files: ItemFiles, number: int, file_bytes: int) -> None:
+    """Append the items that are used in a file to the latest one, and refer to them there."""
+    files.retire(number)
+    found: dict[tuple[str, int], bytes] = {}
+    for task_id, part, start, size in tables.execute(_ITEMS, number).fetchall():
+        with contextlib.suppress(SerializationError):  # it stays missing
+            found[task_id, part] = files.read(FiledItem(number, start, size))
+    if found:
+        moved = files.append([*found.values()], file_bytes, syncs=True).items()
+        tables.put_each("DELETE FROM payloads WHERE msg_id = ? AND part = ?", [*found])
+        rows = [(*key, *astuple(item)) for key, item in zip(found, moved, strict=True)]
+        tables.put_payloads(_PUT_ITEM, rows)
+
+
+def _used(tables: Tables) -> dict[int, int]:
+    """Return how many bytes tasks refer to, by file."""
+    return dict(tables.execute("SELECT file, used_bytes FROM item_files").fetchall())
+
+
+def _awaited(tables: Tables) -> set[int]:
+    """Return the files that the journal refers to."""
+    return {extent.file for extent in _extents(tables)}
+
+
+def _extents(tables: Tables) -> list[Extent]:
+    return [decode_extent(each) for (each,) in tables.execute(_EXTENTS)]
