@@ -171,7 +171,8 @@ class SimClient(SimProcess):
         task_ids = self._plan("direct", [work] * len(engine_ids), None, b"", engine_ids)
         data = msgspec.msgpack.encode(work)
         now_s = self.timeline.wall_clock()
-        self.bulk.put(SubmitDirect(first, engine_ids, self._define(), now_s, data))
+        options = TaskOptions(creates_actor=True) if work.actor_s else None
+        self.bulk.put(SubmitDirect(first, engine_ids, self._define(), now_s, data, 0, options))
         self._loop.wake()
         return task_ids
 

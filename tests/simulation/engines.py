@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from array import array
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -17,8 +19,10 @@ from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.protocol.messages import (
+    ActorChanged,
     BatchFinished,
     ClearNamespace,
+    CloseActor,
     DefineFunction,
     DropTasks,
     EngineReturned,
@@ -92,6 +96,7 @@ class SimEngine(SimProcess):
         self.resources = dict(resources or {})
         self.engine_id = EngineId(-1)
         self.is_broken = False
+        self.actors: dict[TaskId, None] = {}
         self.started_count = 0
         self.ended_s = float("inf")  # Unix time
         self._witness = witness
@@ -214,6 +219,19 @@ class SimEngine(SimProcess):
         self.timeline.note(self.name, "starts", f"{task.task_id} run {task.run}")
         self._current = (task, work, now_s)
         self._end_s = self.timeline.now_s + work.duration_s
+        if work.actor_s:
+            self._change_actor(task.task_id, is_open=True)
+        if 0 < work.actor_s < math.inf:
+            close = partial(self._change_actor, task.task_id, is_open=False)
+            self.timeline.after(work.actor_s, close)
+
+    def _change_actor(self, actor_id: TaskId, *, is_open: bool) -> None:
+        self.actors.pop(actor_id, None)
+        if is_open:
+            self.actors[actor_id] = None
+        if self.is_alive:
+            self.control.put(ActorChanged(actor_id, is_open))
+            self._io.wake()
 
     def _finish(self, interrupt: str = "") -> None:
         assert self._current is not None
@@ -260,6 +278,8 @@ class SimEngine(SimProcess):
                 frame_count=len(buffers),
                 run=task.run,
             )
+        if work.actor_s and result.status != "ok":
+            self._change_actor(task.task_id, is_open=False)
         finish = Finish(now_s, task.run, self.engine_id, result.status)
         self._witness.ended(task.task_id, finish)
         self.timeline.note(self.name, "finishes", f"{task.task_id} {result.status}")
@@ -320,6 +340,8 @@ class SimEngine(SimProcess):
             case ClearNamespace():
                 self._clears.append(message.request_key)
                 self._main.wake()
+            case CloseActor():
+                self._change_actor(message.actor_id, is_open=False)
             case StopEngine() | Refused():
                 self.stop(message.reason)
             case _:
@@ -352,7 +374,10 @@ class SimEngine(SimProcess):
         task_ids, runs, count = self._queue.begin(self.control.controller_id)
         assert count == self.started_count
         self.timeline.note(self.name, "comes back", ", ".join(task_ids))
-        returned: Item = (EngineReturned(task_ids, runs, self.started_count), ())
+        returned: Item = (
+            EngineReturned(task_ids, runs, self.started_count, [*self.actors]),
+            (),
+        )
         return [returned, *self._results.unacknowledged("bulk")]
 
     def stop(self, reason: str) -> None:

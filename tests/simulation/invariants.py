@@ -47,7 +47,7 @@ def validate(scheduler: Scheduler) -> None:
     validate_locations(board.locations)
     _validate_planner(board.planner)
     for lane in board.roster.lanes.values():
-        head, barred = lane.queue.head(), lane.barred
+        head, barred = lane.queue.head(), lane.barred | lane.spared
         idle = [e for e in lane.engines.values() if e.rank == 0 and e.id not in barred]
         assert head is None or not idle or lane.needs.is_planned, f"idle engine for {head}"
 
@@ -77,6 +77,7 @@ def _validate_roster(roster: Roster) -> None:
         is_prefetching = count > 1 and roster.hwm is None
         assert (engine.id in roster.prefetching) == is_prefetching, engine.id
         assert engine.rank == roster._rank_of(engine), engine.id
+        assert engine.actor_count == [*roster.actors.values()].count(engine), engine.id
         count_max = PLACED_COUNT_MAX + engine.adopted_count
         assert roster.hwm is not None or count <= count_max, engine.id
     for needs, lane in roster.lanes.items():

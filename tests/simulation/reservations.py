@@ -1,4 +1,4 @@
-"""The promises about cores, memory, `max_running`, retries and throttles.
+"""The promises about cores, memory, `max_running`, retries, throttles and actors.
 
 They are computed from the placed tasks alone, without the planner's own accounts. That every
 task which fits runs follows from `promises`: each task must end, and needs a reason to fail.
@@ -11,6 +11,8 @@ from fractions import Fraction
 
 from parallelz.core.batch import Batch
 from parallelz.core.events import Action, PlaceBatch
+from parallelz.core.needs import needs_of
+from parallelz.core.planner import RETRY_PATIENCE_S
 from parallelz.core.roster import Engine
 from parallelz.core.scheduler import Scheduler
 from parallelz.protocol.messages import TaskOptions
@@ -27,6 +29,7 @@ def breaches(scheduler: Scheduler, actions: list[Action]) -> Iterator[str]:
                 yield from _overbooking(scheduler, task, engine)
                 yield from _crowding(scheduler, task, engine)
                 yield from _same_place(scheduler, task, engine)
+                yield from _beside_actors(scheduler, task, engine)
 
 
 def _overbooking(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str]:
@@ -71,14 +74,38 @@ def _needs_on(engine: Engine) -> list[TaskOptions]:
 
 
 def _same_place(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str]:
-    """A retry goes elsewhere, unless the other engines are set aside or leaving."""
+    """A retry goes elsewhere, unless the other engines are set aside, leaving or busy.
+
+    It waits a while for busy ones, and never returns to an engine that is set aside for them.
+    """
     if not task.failures or task.failures[-1].engine_id != engine.id:
         return
-    paused = [place for places in scheduler.board.planner.paused.values() for place in places]
-    for other in scheduler.roster.lane_of(task).engines.values():
-        is_paused = other.id in paused or other.info.peer.host_id in paused
-        if other is not engine and other.takes_tasks and not is_paused:
+    planner, function = scheduler.board.planner, scheduler.roster.key_of(task)
+    paused = [place for places in planner.paused.values() for place in places]
+    records = planner.health.by_function.get(function)
+    record = None if records is None else records.by_place.get(engine.id)
+    has_waited = scheduler.board.now_s >= task.ready_s + RETRY_PATIENCE_S
+    if has_waited and not (record is not None and record.is_aside):
+        return
+    for other in scheduler.roster.lane_of(task).takers():
+        if other is not engine and not {other.id, other.info.peer.host_id} & {*paused}:
             yield f"{task.id} was retried on engine {engine.id}, although {other.id} is there"
+
+
+def _beside_actors(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str]:
+    """An engine with actors gets a task only if no other could run it, now or when replaced."""
+    roster, needs = scheduler.roster, needs_of(task)._replace(site="")
+    reserved = set(roster.actors.values())
+    if engine not in reserved:
+        return
+    for other in roster.engines.values():
+        fits = other.meets(needs) and scheduler.board.planner.hosts.of[
+            other.id
+        ].is_large_enough(task)
+        if fits and other not in reserved and not other.is_draining:
+            yield f"{task.id} runs beside an actor on {engine.id}, although {other.id} is there"
+    if needs.engine_ids is None and any(map(needs.is_offered_by, roster.vacancies)):
+        yield f"{task.id} runs beside an actor on {engine.id}, although a replacement may come"
 
 
 def left_reserved(scheduler: Scheduler) -> Iterator[str]:

@@ -23,7 +23,7 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.membership import Verdict
 from parallelz.core.board import STORY_LENGTH_MAX
 from parallelz.errors import ParallelzError
-from parallelz.ids import SessionId
+from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import PeerInfo
 from simulation.clients import SimClient
 from simulation.contract import Contract
@@ -120,7 +120,10 @@ class Simulation:
             self._add_client()
         self.recorders: list[SimRecorder] = []
         self._script = Script(
-            self.timeline, self.clients, self._add_client, workload or Workload()
+            self.timeline,
+            self.clients,
+            self._add_client,
+            workload or Workload(actors=0.3 * (seed % 2)),
         )
         self._plan = self._new_plan(random)
 
@@ -394,7 +397,16 @@ class Simulation:
             for e in self.engines
             if e.is_alive and e.session_id not in present
         ]
-        return unrest
+        return [*unrest, *self._unsettled_actors()]
+
+    def _unsettled_actors(self) -> Iterator[str]:
+        """Yield the actors that outlive their clients, or of which the core is mistaken."""
+        living = {client.session_id for client in self.clients if client.is_alive}
+        kept = {k: e.session_id for e in self.engines if e.is_alive for k in e.actors}
+        yield from (f"the actor {k} is open" for k in kept if session_of(k) not in living)
+        known = self.controllers.scheduler.roster.actors
+        if kept != {actor_id: engine.info.session_id for actor_id, engine in known.items()}:
+            yield f"engines have the actors {[*kept]}, and are reserved for {[*known]}"
 
     def _broken(self) -> list[str]:
         unrest = [f"it is not quiet after {LIMIT_S:g} s: {what}" for what in self._unrest()]

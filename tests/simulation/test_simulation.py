@@ -31,6 +31,13 @@ def test_promises_hold_under_faults(seed):
     Simulation(seed, workload=Workload(tasks_count=100)).run()
 
 
+@pytest.mark.parametrize("seed", [300, 301, *extended(*range(302, 308))])
+def test_promises_hold_with_actors(seed):
+    faults = Faults.drawn(Random(seed))
+    faults.controller_crash = 0.5 * (seed % 2)
+    Simulation(seed, faults, Workload(tasks_count=100, actors=0.5)).run()
+
+
 @pytest.mark.parametrize("seed", [100, 101, *extended(*range(102, 106))])
 def test_the_contract_holds_where_controllers_are_killed(seed):
     faults = Faults.drawn(Random(seed))

@@ -250,7 +250,8 @@ class WatchedScheduler(Scheduler):
         place = self.roster.place
 
         def watched_place(engine, batch):
-            if engine.is_held:  # only planned tasks may fill a gap in a reservation
+            # Only some tasks may fill a gap in a reservation, or run beside an actor.
+            if engine.is_held or engine.actor_count:
                 watch.paused.add((engine.id, self.board.now_s))
             for lane in self.roster.planned:
                 for waiting in lane.queue.batches() if lane.needs.is_throttled else ():

@@ -39,6 +39,7 @@ class SimWork(msgspec.Struct, array_like=True, frozen=True):
     # refused for `BUSY_S`
     outcome: Outcome = "ok"
     is_stubborn: bool = False  # an interrupt does not end it
+    actor_s: float = 0.0  # it creates an actor that lives so long; inf: as long as its client
 
 
 def work_for(number: int) -> SimWork:

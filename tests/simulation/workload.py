@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
@@ -66,6 +67,8 @@ class Workload:
         How often a client leaves for good and another comes, relative to `single`.
     long
         How many tasks take up to a second, for nine that are short.
+    actors
+        Part of the direct tasks that create an actor.
     """
 
     period_s: float = 6.0
@@ -87,6 +90,7 @@ class Workload:
     restarts: float = 0.1
     leave: float = 0.2
     long: float = 0.5
+    actors: float = 0.0
 
 
 class Script:
@@ -168,7 +172,14 @@ class Script:
             count = self._random.randint(1, len(client.engine_ids))
             engine_ids = self._random.sample(client.engine_ids, count)
             self._count += len(engine_ids)
-            client.submit_direct(self._work(), sorted(engine_ids))
+            work = self._work()
+            if self._workload.actors and self._random.random() < self._workload.actors:
+                actor_s = self._random.choice([0.05, 1.0, 3.0, math.inf])
+                work, engine_ids = (
+                    msgspec.structs.replace(work, actor_s=actor_s),
+                    engine_ids[:1],
+                )
+            client.submit_direct(work, sorted(engine_ids))
 
     def _graph(self, client: SimClient) -> None:
         """Submit tasks each of which waits for some before it."""

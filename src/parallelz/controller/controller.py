@@ -24,6 +24,7 @@ from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.membership import Membership, Verdict, judge
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
+from parallelz.controller.orphans import Orphans
 from parallelz.controller.outbox import HURRIED_BYTES_MIN, HURRIED_COUNT_MAX, Outbox
 from parallelz.controller.requests import Requests
 from parallelz.controller.restart.rejoining import Rejoining
@@ -161,6 +162,7 @@ class Controller:
         self._tasks = tasks = Tasks(scheduler, sessions, recording, log, limits, outbox.flush)
         tasks.saving.wake = self._waker.wake
         self._deadlock = DeadlockDetector(scheduler, sessions)
+        self._orphans = Orphans(scheduler.roster, sessions)
         self._requests = Requests(scheduler, sessions, tasks, recording)
         self._membership = membership = Membership(
             self._router, sessions, tasks, self._requests, recording, judge_peer, log, limits
@@ -411,6 +413,8 @@ class Controller:
         self._recording.check_timers(now_s)
         self._shared.check_timers(now_s, self._sessions.is_connected)
         self._deadlock.check_timers(now_s)
+        if not self._rejoining.is_open:
+            self._orphans.check_timers(now_s)
         if is_orphan(self._parent_pid):
             self._stop_reason = "the process that started it is gone"
 

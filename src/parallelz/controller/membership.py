@@ -30,6 +30,7 @@ from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pac
 from parallelz.protocol.messages import (
     EngineDied,
     EngineInfo,
+    EngineReturned,
     Goodbye,
     Hello,
     PeerInfo,
@@ -306,12 +307,14 @@ class Membership:
         if hello.link == "control":  # one line per peer, although it has two links
             logger.info("= %r has connected", link.session)
 
-    def join(self, session: Session, now_s: float, *, has_report: bool = False) -> None:
+    def join(
+        self, session: Session, now_s: float, report: EngineReturned | None = None
+    ) -> None:
         """Tell the core that an engine has joined or is reachable again.
 
         It gets no task until the history knows it, because the next controller must ask it what
         it has started. Only the first engines of a cluster do not wait for the recorder. One
-        that `has_report` joins at once, so that the core can handle that.
+        with a `report` joins at once, so that the core can handle that.
         """
         self._suspects.pop(session.id, None)
         if session.engine is None:
@@ -320,13 +323,14 @@ class Membership:
         if not session.is_recorded:
             self._recording.engine_changed(session.engine, "")
             self._recording.when_recorded(partial(self._recorded.append, session))
-            if not (has_report or session.has_joined):
+            if report is None and not session.has_joined:
                 return
         if not session.has_joined:
             session.has_joined = True
             self._tasks.data.expect_depot(session)
             left_s = (session.engine.peer.job_end_s or math.inf) - self._recording.unix_time_s()
-            arrived = EngineArrived(session.engine, session.site, left_s)
+            actors = () if report is None else tuple(report.actors)
+            arrived = EngineArrived(session.engine, session.site, left_s, actors)
             self._tasks.handle(arrived, session.id, now_s, places=False)
         reachable = EngineReachability(session.id, is_reachable=session.is_recorded)
         self._tasks.handle(reachable, session.id, now_s)

@@ -34,6 +34,7 @@ from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
     AbandonTasks,
     AbortTasks,
+    ActorChanged,
     AskFiles,
     AskHistory,
     AskQueues,
@@ -162,7 +163,7 @@ class Requests:
                 session.control.put(Reply(message.request_id))
             case JobsQueued():
                 self._jobs.take(session.id, message.why)
-            case RunMeanwhile():
+            case RunMeanwhile() | ActorChanged():
                 self._tasks.handle(message, session.id, now_s)
             case InterruptEngines():
                 self._send_to_engines(message.engine_ids, InterruptTask())
@@ -172,6 +173,7 @@ class Requests:
             case ShutdownEngines():
                 self._shut_down(session, message, now_s, now_s + JOIN_GRACE_S)
             case AskQueues():
+                self._tasks.place(now_s)  # or an engine would seem idle that is about to work
                 status = queue_status(
                     self._scheduler, message.engine_ids, verbose=message.verbose
                 )
@@ -289,7 +291,10 @@ class Requests:
 
     def _clients(self, now_s: float, *, with_stuck: bool) -> list[str]:
         """Return the clients that are connected or have tasks."""
-        connected = (s.id for s in self._sessions.by_id.values() if s.role == "client")
+        # An engine keeps its client for actors when its tasks have ended.
+        engines = {(e.peer.host_id, e.peer.pid) for e in self._sessions.by_engine.values()}
+        clients = self._sessions.of_role("client")
+        connected = (s.id for s in clients if (s.peer.host_id, s.peer.pid) not in engines)
         owners = self._scheduler.board.tasks.clients()
         active = (s for s in owners if with_stuck or not why_stuck(self._scheduler, s, now_s))
         return [*connected, *active]

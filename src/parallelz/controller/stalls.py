@@ -157,7 +157,8 @@ class DeadlockDetector:
         """Return the clients whose tasks seem to block each other; usually none."""
         roster = self._roster
         waiting = roster.open.queue
-        if not waiting.count or any(len(e.placed) != 1 for e in roster.engines.values()):
+        engines = [e for e in roster.engines.values() if e.id not in roster.open.spared]
+        if not waiting.count or any(len(engine.placed) != 1 for engine in engines):
             return []  # an engine is free, or has lent itself
         counts = waiting.counts()
         processes = {
@@ -166,7 +167,7 @@ class DeadlockDetector:
             if counts[client.id]
         }
         concerned: dict[str, Session] = {}
-        for engine in roster.engines.values():
+        for engine in engines:
             if (engine.info.peer.host_id, engine.info.peer.pid) not in processes:
                 return []  # this engine will become free
             for task in engine.placed:

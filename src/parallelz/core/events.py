@@ -13,6 +13,7 @@ import msgspec
 from parallelz.ids import EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import (
     AbortTasks,
+    ActorChanged,
     BatchFinished,
     CancelTasks,
     DrainEngines,
@@ -45,6 +46,7 @@ class EngineArrived(Item, frozen=True):
     engine: EngineInfo
     site: str = ""  # see `Engine.site`
     left_s: float = math.inf  # until its job ends, if another job would replace that
+    actors: tuple[TaskId, ...] = ()  # of an engine that returns
 
 
 class EngineReachability(Item, frozen=True):
@@ -194,6 +196,7 @@ Event = (
     | CancelTasks
     | DrainEngines
     | RunMeanwhile
+    | ActorChanged
     | EndsFound
     | ValueProvided
     | InputsAwaited

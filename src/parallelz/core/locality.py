@@ -71,7 +71,7 @@ class Locality:
             return ""
         sites = self._locations.sites
         wide = self._roster.lane_for(self._roster.lane_of(task).needs._replace(site=""))
-        others = (e for e in wide.engines.values() if e.takes_tasks and e.site in sites)
+        others = (engine for engine in wide.takers() if engine.site in sites)
         roomy = [sites[each.site] for each in others if not self._is_full(each, task)]
         if not roomy:
             return ""
@@ -113,7 +113,7 @@ class Locality:
             return
         if batch.options is not None and batch.options.is_read_in_order:
             return  # the results of later runs would pile up
-        sites = Counter(engine.site for engine in lane.engines.values() if engine.takes_tasks)
+        sites = Counter(engine.site for engine in lane.takers())
         first, count, number, before_count = batch.number, batch.count, batch.number, 0
         for site, engine_count in sites.items() if len(sites) > 1 else ():
             before_count += engine_count
@@ -145,13 +145,10 @@ class Locality:
         values = self._inputs_of(task)
         engines = [*(e for e in self._near(values, wide) if not e.rank), wide.engines[idle.id]]
         if any(self._is_full(engine, task) for engine in engines):
-            engines = [
-                e for e in wide.engines.values() if not (e.rank or self._is_full(e, task))
-            ]
+            engines = [e for e in wide.takers() if not (e.rank or self._is_full(e, task))]
         if not engines:
             # Its home may have lost its engines, and all other sites may be full.
-            is_served = any(engine.takes_tasks for engine in lane.engines.values())
-            return None if is_served else wide.engines[idle.id]
+            return None if lane.takers() else wide.engines[idle.id]
         thief = min(engines, key=lambda engine: missing_bytes(values, engine.site))
         if (own := self._first_at(lane, thief.site)) and own.priority >= task.priority:
             return None  # it has work whose data need not move
@@ -166,7 +163,7 @@ class Locality:
 
     def _backlog_s(self, first: Batch, lane: Lane, now_s: float) -> float:
         """Return how long the last task of a lane should have to wait for its home."""
-        engines = [engine for engine in lane.engines.values() if engine.takes_tasks]
+        engines = lane.takers()
         if not engines:
             return math.inf
         left_s = min(self._left_s(engine, now_s) for engine in engines)
@@ -193,4 +190,4 @@ class Locality:
         """Return the engines of a lane whose sites have or are fetching any of these values."""
         sites = {site: None for value in values for site in (*value.copies, *value.arriving)}
         found = (engine for site in sites for engine in self._roster.by_site.get(site, ()))
-        return [engine for engine in found if engine.id in lane.engines]
+        return [e for e in found if e.id in lane.engines and e.id not in lane.spared]

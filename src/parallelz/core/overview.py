@@ -175,4 +175,4 @@ def _state(engine: Engine) -> Literal["idle", "busy", "reserved", "draining", "a
         return "draining"
     if engine.placed:
         return "busy"
-    return "reserved" if engine.is_held else "idle"
+    return "reserved" if engine.is_held or engine.actor_count else "idle"

@@ -13,6 +13,9 @@ Small tasks would take every engine as soon as it is free. So the first task tha
 free, and later tasks use the rest, and all other hosts. Only a few planned tasks that should
 not run longer may still overtake it. A claim that takes too long moves to another host, because
 a task there may never end.
+
+A retry prefers engines on which it has not failed. If they stay busy, it settles for an idle
+one; the more often the function has failed there, the later.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from typing import NamedTuple
 from parallelz.core.batch import Batch
 from parallelz.core.events import Action, Warn
 from parallelz.core.headroom import Headroom, spare_bytes
-from parallelz.core.health import Health, Place, Record
+from parallelz.core.health import PAUSE_MAX_S, Health, Place, Record
 from parallelz.core.hosts import Host, Hosts, memory_limit_of, options_of
 from parallelz.core.needs import Needs
 from parallelz.core.roster import Engine, Lane, Roster
@@ -36,6 +39,7 @@ from parallelz.protocol.messages import ErrorInfo
 
 LOOKAHEAD_COUNT = 32  # how far behind a task that must wait its lane is searched for others
 PATIENCE_MIN_S = 1.0
+RETRY_PATIENCE_S = 3.0  # for which a retry waits for a better engine than an idle one
 PASSES_MAX = 3  # tasks that may overtake a claim; so few fill most gaps
 LENDING_S = 0.5  # a task that waits for others offers its engine more often than this
 NOBODY: frozenset[EngineId] = frozenset()
@@ -62,21 +66,26 @@ class Choice(NamedTuple):
     now_s: float
     avoided_hosts: frozenset[str] = frozenset()
     avoided: frozenset[EngineId] = NOBODY
+    spared: frozenset[EngineId] = NOBODY  # for their actors
 
     def on(self, host: Host) -> list[Engine]:
         """Return those on a host, busy or not."""
-        if host.peer.host_id in self.avoided_hosts or not (
-            host.is_large_enough(self.task) and host.has_time_for(self.task, self.now_s)
-        ):
+        if host.peer.host_id in self.avoided_hosts:
             return []
         return [
             engine
-            for engine in host.engines.values()
+            for engine in self.able_on(host)
             if engine.takes_tasks
-            and engine.id in self.lane.engines
             and engine.id not in self.avoided
-            and options_of(self.task).memory_bytes <= memory_limit_of(engine)
+            and engine.id not in self.spared
         ]
+
+    def able_on(self, host: Host) -> list[Engine]:
+        """Return the engines on a host that meet the needs of the task, chosen or not."""
+        if not (host.is_large_enough(self.task) and host.has_time_for(self.task, self.now_s)):
+            return []
+        size, engines = options_of(self.task).memory_bytes, host.engines.values()
+        return [e for e in engines if e.id in self.lane.engines and size <= memory_limit_of(e)]
 
 
 class Planner:
@@ -106,6 +115,7 @@ class Planner:
         self._doubted: dict[Digest, frozenset[EngineId]] = {}  # until the next `plan`
         self._lenders: dict[EngineId, tuple[Batch | None, float]] = {}
         self._deadlocked: set[SessionId] = set()  # the clients that were warned
+        self._retry_due_s = math.inf  # when a retry settles for an engine that is idle now
         self._has_yielded = False  # a task left a host to tasks of other lanes
 
     # -- coming and going ------------------------------------------------------------------
@@ -181,7 +191,7 @@ class Planner:
         """
         self._bar(now_s)
         self._doubted.clear()
-        self.headroom.due_s = math.inf
+        self.headroom.due_s = self._retry_due_s = math.inf
         earlier, self.claims, self._has_yielded = self.claims, {}, False
         self.hosts.changed.update(dict.fromkeys(earlier))
         yield from self._serve(now_s, {claim.task: claim for claim in earlier.values()})
@@ -204,7 +214,7 @@ class Planner:
     def due_s(self) -> float:
         """When to `plan` again even if nothing happens."""
         health_s = self.health.due_s if self.paused else math.inf
-        return min(health_s, self.headroom.due_s, self.throttles.due_s)
+        return min(health_s, self.headroom.due_s, self.throttles.due_s, self._retry_due_s)
 
     def _hold(self) -> None:
         changed, self.hosts.changed = self.hosts.changed, {}
@@ -245,7 +255,8 @@ class Planner:
                 continue
             choice = self.choice_for(task, lane, now_s)
             ahead = [rival for rival_rank, rival in rivals if rival_rank < rank[:2]]
-            engine = self._engine_for(choice, self._uncontested(hosts, ahead))
+            free = self._uncontested(hosts, ahead)
+            engine = self._engine_for(choice, free) or self._second_best(choice, free)
             if engine is not None:
                 host, rest = self.hosts.of[engine.id], task.behind
                 self.hosts.changed[host] = None  # the engine may have been held
@@ -297,6 +308,8 @@ class Planner:
         """Return the best engines that exist, such as those on hosts that it has not tried."""
         barred = self._barred.get(lane.needs.function, NOBODY)
         choice = Choice(task, lane, now_s)
+        if lane.spared and self._can_spare(choice):
+            choice = choice._replace(spared=lane.spared)
         if not (task.failures or barred):
             return choice
         aside = self._aside.get(lane.needs.function, NOBODY)
@@ -304,11 +317,56 @@ class Planner:
         last = frozenset(failure.engine_id for failure in task.failures[-1:])
         hosts = frozenset(failure.host_id for failure in task.failures)
         doubted = [each | barred] if (each := self._doubted_for(task)) else []
-        better = [Choice(task, lane, now_s, hosts, ids) for ids in (*doubted, barred, aside)]
+        elsewhere = choice._replace(avoided_hosts=hosts)
+        better = [elsewhere._replace(avoided=ids) for ids in (*doubted, barred, aside)]
         worse = [ids | failed for ids in (*doubted, barred, aside)]
         worse += [last | aside, aside, last]
         better += [choice._replace(avoided=avoided) for avoided in worse]
         return next(filter(self._exists, better), choice)
+
+    def _can_spare(self, choice: Choice) -> bool:
+        """Return whether a task fits on an engine without actors, or on a replacement."""
+        able = (e for host in self.hosts.by_key.values() for e in choice.able_on(host))
+        is_expected = self._roster.has_vacancy_for(choice.lane.needs)
+        return is_expected or any(engine.relieves_actors for engine in able)
+
+    def _second_best(self, best: Choice, hosts: list[Host]) -> Engine | None:
+        """Return an engine that can start a retry which has waited long enough for the best."""
+        task = best.task
+        if not task.failures:
+            return None
+        choice = best._replace(avoided_hosts=frozenset(), avoided=NOBODY)
+        idle = [e for host in hosts for e in choice.on(host) if not e.placed.count]
+        avoided = set()
+        for engine in idle:
+            due_s = task.ready_s + self._patience_s(best, engine)
+            if due_s > best.now_s:
+                avoided.add(engine.id)
+                self._retry_due_s = min(self._retry_due_s, due_s)
+        if len(avoided) == len(idle):
+            return None
+        return self._engine_for(choice._replace(avoided=frozenset(avoided)), hosts)
+
+    def _patience_s(self, best: Choice, engine: Engine) -> float:
+        """Return for how long a retry waits for its best engines before it takes this one."""
+        function = self._roster.key_of(best.task)
+        records = self.health.by_function.get(function)
+        by_place = {} if records is None else records.by_place
+        found = [by_place[k] for k in (engine.id, engine.info.peer.host_id) if k in by_place]
+        if not found:
+            return RETRY_PATIENCE_S
+        if any(record.is_aside for record in found):
+            return math.inf
+        # The engine may be broken. A map does not risk a last attempt, but waits for its items.
+        if not best.task.retries_left and self._is_running(function, best):
+            return math.inf
+        doubling_count = min(max(record.failed_count for record in found) - 1, 32)
+        return min(RETRY_PATIENCE_S * 2.0**doubling_count, PAUSE_MAX_S)
+
+    def _is_running(self, function: str, choice: Choice) -> bool:
+        """Return whether one of the chosen engines is running a function."""
+        tasks = (e.current for host in self.hosts.by_key.values() for e in choice.on(host))
+        return function in (self._roster.key_of(task) for task in tasks if task is not None)
 
     def _doubted_for(self, task: Batch) -> frozenset[EngineId]:
         """Return the engines that a retry should leave to others; none if there are no others.
@@ -459,10 +517,10 @@ class Planner:
         for lane in roster.lanes.values() if roster.watched else ():
             if lane.needs.function and not lane.is_planned:
                 barred = self._barred.get(lane.needs.function, NOBODY)
-                if not any(e.takes_tasks and e.id not in barred for e in lane.engines.values()):
+                if all(engine.id in barred for engine in lane.takers()):
                     barred = NOBODY
                 if barred is not lane.barred:
-                    lane.bar(barred)
+                    lane.exclude(barred, lane.spared)
                     roster.awake[lane] = None
 
     def _engines_in(self, places: list[Place]) -> frozenset[EngineId]:

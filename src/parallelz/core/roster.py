@@ -8,6 +8,9 @@ Theory of operation
 anywhere wait in the open lane; most clusters have no other. An engine belongs to every lane
 whose tasks it may run, and each lane knows which of its engines have room. When an engine gets
 room, its lanes are *awake* until the room is used. *Planned* lanes are served by `planner`.
+
+*Actors.* A lane *spares* its engines with actors, unless it has no others. An engine that is
+lost leaves a *vacancy*, which counts as such another engine while a replacement may come.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from parallelz.core.placement import Draw, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.lru import LRU
-from parallelz.protocol.messages import EngineInfo, ErrorInfo
+from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
 from parallelz.protocol.safe_strings import clip
 
 LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
@@ -65,6 +68,7 @@ class Engine:
         self.takes_direct = True
         self.is_draining = False  # it gets nothing new but direct tasks
         self.is_held = False  # its cores are reserved: it gets nothing but direct tasks
+        self.actor_count = 0
         self.is_late = False  # its task takes too long or must stop: place nothing behind it
         # The last task that it reported as started when asked to return it.
         self.kept_id: TaskId | None = None
@@ -87,6 +91,11 @@ class Engine:
     def takes_tasks(self) -> bool:
         """Whether it gets balanced tasks when it has room."""
         return not (self.is_away or self.is_draining or self.is_dismissed)
+
+    @property
+    def relieves_actors(self) -> bool:
+        """Whether tasks should wait for it or its replacement, and not run beside actors."""
+        return self.is_dismissed or not (self.actor_count or self.is_draining)
 
     def warn_of_refusal(self, client: SessionId, error: ErrorInfo | None) -> list[Warn]:
         """Return a warning, once per client, if it refused a task for a failed initializer."""
@@ -123,6 +132,7 @@ class Lane:
     is_planned: bool = False
     engines: dict[EngineId, Engine] = field(default_factory=dict)
     barred: frozenset[EngineId] = frozenset()  # they are kept out of `room`; see `health`
+    spared: frozenset[EngineId] = frozenset()  # and so are these, which have actors
 
     def add(self, engine: Engine) -> None:
         """Add an engine that meets the needs."""
@@ -138,16 +148,21 @@ class Lane:
 
     def move(self, engine: Engine, old: int, new: int) -> None:
         """See `Room.move`."""
-        if not (self.is_planned or engine.id in self.barred):
+        if not (self.is_planned or engine.id in self.barred or engine.id in self.spared):
             self.room.move(engine, old, new)
 
-    def bar(self, barred: frozenset[EngineId]) -> None:
-        """Replace the engines that are barred."""
-        for engine_id in sorted(self.barred ^ barred):
+    def exclude(self, barred: frozenset[EngineId], spared: frozenset[EngineId]) -> None:
+        """Replace the engines that are barred, and those that are spared."""
+        before, now = self.barred | self.spared, barred | spared
+        for engine_id in () if self.is_planned else sorted(before ^ now):
             if (engine := self.engines.get(engine_id)) is not None:
-                ranks = (engine.rank, -1) if engine_id in barred else (-1, engine.rank)
+                ranks = (engine.rank, -1) if engine_id in now else (-1, engine.rank)
                 self.room.move(engine, *ranks)
-        self.barred = barred
+        self.barred, self.spared = barred, spared
+
+    def takers(self) -> list[Engine]:
+        """Return the engines that get its tasks when they have room."""
+        return [e for e in self.engines.values() if e.takes_tasks and e.id not in self.spared]
 
 
 class Roster:
@@ -195,12 +210,15 @@ class Roster:
         self._following = (0, 0.0)  # tasks that a client has announced, and until when
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
         self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
+        self.actors: dict[TaskId, Engine] = {}  # by the task that creates each
+        self.vacancies: list[Offer] = []  # only while there are actors
+        self._reserved: frozenset[EngineId] = frozenset()  # the engines with actors
         self.last_loss = ""  # which engine was lost last, and why
 
     # -- coming and going ------------------------------------------------------------------
 
-    def add(self, info: EngineInfo, site: str) -> Engine:
-        """Add a new engine."""
+    def add(self, info: EngineInfo, site: str, actors: Iterable[TaskId] = ()) -> Engine:
+        """Add a new engine, or one that returns with its actors."""
         self._note_amounts(info.resources)
         engine = Engine(info, self.shares, site)
         self.by_site.setdefault(site, []).append(engine)
@@ -210,6 +228,11 @@ class Roster:
             if engine.meets(lane.needs):
                 lane.add(engine)
         self.sort(engine)
+        if (offer := Offer(info.labels, info.resources)) in self.vacancies:
+            self.vacancies.remove(offer)
+        for actor_id in actors:
+            self.add_actor(actor_id, engine)
+        self.spare_actors()
         return engine
 
     def remove(self, engine: Engine, why: str) -> None:
@@ -225,6 +248,11 @@ class Roster:
         self.load_count -= engine.placed.count
         for lane in list(engine.lanes):
             lane.discard(engine)
+        if self.actors and not engine.is_draining:
+            self.vacancies.append(Offer(engine.info.labels, engine.info.resources))
+        for actor_id in [each for each, home in self.actors.items() if home is engine]:
+            self.remove_actor(actor_id)
+        self.spare_actors()
 
     def note_gone(self, engine_id: EngineId, why: str) -> None:
         """Remember why an engine is gone."""
@@ -234,6 +262,52 @@ class Roster:
     def why_gone(self, engine_id: EngineId) -> str:
         """Return why an engine is gone, worded for messages."""
         return self._gone.get(engine_id, f"engine {engine_id} is not there (any more)")
+
+    # -- actors ----------------------------------------------------------------------------
+
+    def add_actor(self, actor_id: TaskId, engine: Engine) -> None:
+        """Reserve an engine for an actor, unless that is known already."""
+        if actor_id not in self.actors:
+            self.actors[actor_id] = engine
+            engine.actor_count += 1
+            self._reserved |= {engine.id}
+            self.spare_actors()
+
+    def remove_actor(self, actor_id: TaskId) -> None:
+        """End the reservation for an actor, if there is one."""
+        if (engine := self.actors.pop(actor_id, None)) is None:
+            return
+        engine.actor_count -= 1
+        if not engine.actor_count:
+            self._reserved -= {engine.id}
+        if not self.actors:
+            self.vacancies.clear()
+        self.spare_actors()
+
+    def close_vacancies(self) -> None:
+        """Stop waiting for replacements, because none is coming."""
+        self.vacancies.clear()
+        self.spare_actors()
+
+    def spare_actors(self) -> None:
+        """Update which engines the lanes spare; call it if `relieves_actors` has changed."""
+        for lane in self.lanes.values():
+            if self._reserved or lane.spared:
+                self._spare_in(lane)
+
+    def _spare_in(self, lane: Lane) -> None:
+        needs = lane.needs._replace(site="")  # other sites can fetch the inputs
+        others = (e for e in self.engines.values() if e.relieves_actors and e.meets(needs))
+        has_others = self.has_vacancy_for(needs) or any(others)
+        spared = self._reserved if has_others else frozenset()
+        if spared != lane.spared:
+            lane.exclude(lane.barred, spared)
+            if lane.queue.count:
+                self.awake[lane] = None
+
+    def has_vacancy_for(self, needs: Needs) -> bool:
+        """Return whether an engine that meets these needs is being replaced."""
+        return needs.engine_ids is None and any(map(needs.is_offered_by, self.vacancies))
 
     # -- lanes -----------------------------------------------------------------------------
 
@@ -344,6 +418,8 @@ class Roster:
         for engine in engines:
             if engine.meets(needs):
                 lane.add(engine)
+        if self._reserved:
+            self._spare_in(lane)
         return lane
 
     def _drop_empty_lanes(self) -> None:

@@ -39,8 +39,8 @@ class Shortage:
 
     @property
     def exists(self) -> bool:
-        """Whether any lane lacks engines, or a task may fit on no host."""
-        is_known = bool(self._seen) or self._board.planner.has_misfits
+        """Whether a lane lacks engines, an engine a replacement, or a task perhaps a host."""
+        is_known = bool(self._seen or self._roster.vacancies) or self._board.planner.has_misfits
         return is_known or any(map(_is_short, self._roster.lanes.values()))
 
     def note_no_engines(self, lane: Lane) -> None:
@@ -54,6 +54,8 @@ class Shortage:
 
     def check(self, event: EnginesMissed) -> None:
         """Warn the clients whose tasks no engine can run, or end these tasks."""
+        if self._roster.vacancies and (event.is_settled or event.is_final):
+            self._roster.close_vacancies()
         if event.is_settled and self._board.planner.has_misfits:
             self._check_misfits()
         short = [lane for lane in self._roster.lanes.values() if _is_short(lane)]

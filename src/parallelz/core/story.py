@@ -86,7 +86,14 @@ def queue_status(
         if batch.engine_id is None and not _is_bound(batch)
     ]
     count = sum(batch.count for batch in unassigned)
-    return QueueStatus(queues, _ids_of(unassigned) if verbose else count)
+    actors: dict[EngineId, list[TaskId]] = {
+        engine.id: []
+        for engine in scheduler.roster.engines.values()
+        if not (engine.is_draining or engine.is_dismissed)
+    }
+    for actor_id, engine in scheduler.roster.actors.items():
+        actors.get(engine.id, []).append(actor_id)
+    return QueueStatus(queues, _ids_of(unassigned) if verbose else count, actors)
 
 
 def _ids_of(batches: Iterable[Batch]) -> list[TaskId]:
@@ -231,7 +238,7 @@ def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: flo
     before = _tasks_before(lane.queue.batches(), batch, before_count)
     if lane.needs.is_planned:
         return f"{_why_planned(scheduler, batch, lane, now_s)}; {_before(count_of(before))}"
-    engines = [e for e in lane.engines.values() if e.takes_tasks and not e.is_held]
+    engines = [engine for engine in lane.takers() if not engine.is_held]
     start_s = start_in_s(roster, engines, before, now_s)
     busy = _lane_busy(scheduler, lane, now_s)
     return f"{busy}, and {_before(count_of(before))}{_start(start_s)}"
@@ -303,7 +310,7 @@ def _lane_busy(scheduler: Scheduler, lane: Lane, now_s: float) -> str:
     if draining == len(engines):
         ids = ", ".join(str(engine.id) for engine in engines)
         return f"all engines that may run it ({ids}) are being drained"
-    if len(engines) == 1:
+    if len(engines) == 1 and engines[0].id not in lane.spared:
         return _busy(engines[0], now_s)
     busy = [engine for engine in engines if engine.placed]
     which = "" if lane is scheduler.roster.open else " that may run it"
@@ -338,6 +345,11 @@ def _why_unused(scheduler: Scheduler, lane: Lane) -> str:
         if any(task.runs_alone for task in tasks):
             what = "a task that was killed for lack of memory, and runs again alone"
         parts.append(f"{engines} reserved for {what}")
+    if count := len(lane.spared & lane.engines.keys()):
+        engines = f"{count} engines are" if count > 1 else "1 engine is"
+        parts.append(f"{engines} reserved for actors")
+        if scheduler.roster.has_vacancy_for(lane.needs):
+            parts.append("a lost engine is being replaced")
     return "; ".join(parts)
 
 
@@ -504,6 +516,7 @@ def _engine_state(engine: Engine, now_s: float) -> dict[str, object]:
         "away": engine.is_away,
         "late": engine.is_late,
         "held": engine.is_held,
+        "actors": engine.actor_count,
     }
 
 

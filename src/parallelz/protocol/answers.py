@@ -32,6 +32,7 @@ class QueueStatus(msgspec.Struct, frozen=True):
 
     engines: dict[EngineId, EngineQueue]
     unassigned: list[TaskId] | int
+    actors: dict[EngineId, list[TaskId]] = {}  # of each engine that is not leaving
 
 
 class StoryLine(msgspec.Struct, frozen=True):

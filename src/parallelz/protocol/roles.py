@@ -8,6 +8,7 @@ from __future__ import annotations
 from parallelz.protocol.messages import (
     AbandonTasks,
     AbortTasks,
+    ActorChanged,
     AskFiles,
     AskHistory,
     AskQueues,
@@ -20,6 +21,7 @@ from parallelz.protocol.messages import (
     CheckFiles,
     ClearEngines,
     ClearNamespace,
+    CloseActor,
     ConfirmTasks,
     DebuggerSaid,
     DefineFunction,
@@ -133,6 +135,7 @@ FromEngine = (
     | DebuggerSaid
     | TasksDropped
     | NamespaceCleared
+    | ActorChanged
     | SignalSent
     | StacksTaken
     | FilesChecked
@@ -186,6 +189,7 @@ ToEngine = (
     | InterruptTask
     | SendSignal
     | ClearNamespace
+    | CloseActor
     | TakeStacks
     | CheckFiles
     | WidgetsUsed

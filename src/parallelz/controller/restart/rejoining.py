@@ -175,7 +175,7 @@ class Rejoining:
             return  # it repeats what it told an earlier controller
         self._until_s = now_s + self._membership.limits.client_grace_s
         session.is_returning = False
-        self._membership.join(session, now_s, has_report=True)
+        self._membership.join(session, now_s, message)
         self._tasks.handle(message, session.id, now_s)
         self._catch_up(session, now_s)
 
