@@ -230,6 +230,7 @@ def shutdown(
         engine_ids = resolve_to_list(connection, targets)
     try:
         if hub:
+            connection.close_actors()
             connection.held.finish()
             warn_of_unfinished([connection])
     finally:  # even if warnings are errors

@@ -32,6 +32,7 @@ from parallelz.engine.runtime.startup import run_startup
 from parallelz.engine.shared_state import EXIT_BROKEN, SharedState
 from parallelz.engine.stacks import serve_dumps
 from parallelz.engine.tasks import flush_interval
+from parallelz.engine.tasks.actors import actors
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.import_hooks import watch_imports
 from parallelz.engine.tasks.leftovers import Leftovers
@@ -155,7 +156,10 @@ class Engine:
         self._bulk_controller_id = ""
         self.before_first_task: list[Callable[[], object]] = []
         # Called when the engine ends.
-        self.at_end: list[Callable[[], object]] = [self._runner.tracing.close]
+        self.at_end: list[Callable[[], object]] = [
+            shared.close_actors,
+            self._runner.tracing.close,
+        ]
         self._main_thread_id = threading.get_ident()
         # And Python's own handlers.
         self._handlers: dict[int, tuple[Handler, Handler | int]] = {
@@ -198,6 +202,7 @@ class Engine:
             signal.signal(number, handler)
         call_in_children(self.disown)
         lenders[:] = [self]
+        actors.report = self._shared.report
         wakers[:] = self._shared.main_waker.wake, self._shared.io_waker.wake
         self._runner.monitor.on_work = self._shared.io_waker.wake
         self._runner.monitor.install(self._session_id)
@@ -340,7 +345,7 @@ class Engine:
 
     def _clean_up(self) -> None:
         """Free what a task has left, before its result ends its reservation."""
-        if self._leftovers.look() and self._started.phase is Phase.WORKING:
+        if self._leftovers.look() and not actors.open and self._started.phase is Phase.WORKING:
             self._started.enter(Phase.LEAKING)
             self.stop(LEAKED)
 
@@ -407,6 +412,17 @@ class Engine:
         """See `lending.Lender`."""
         is_main = threading.get_ident() == self._main_thread_id
         return is_main and self._runner.running is not None and not self._shared.stop_reason
+
+    @property
+    def running_id(self) -> str:
+        """See `lending.Lender`."""
+        running = self._runner.running
+        return "" if running is None else running.task_id
+
+    def after_each_task(self, function: Callable[[], object]) -> None:
+        """See `lending.Lender`."""
+        if function not in self._runner.after_task:
+            self._runner.after_task.append(function)
 
     def run_meanwhile(self, timeout_s: float) -> bool:
         """See `lending.Lender`."""

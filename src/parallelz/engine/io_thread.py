@@ -24,6 +24,7 @@ from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.runtime.output import output
 from parallelz.engine.shared_state import EXIT_BROKEN, EXIT_REFUSED, TERMINATED, SharedState
 from parallelz.engine.stacks import take_stacks
+from parallelz.engine.tasks.actors import actors
 from parallelz.engine.tasks.grace import Grace
 from parallelz.engine.tasks.interrupts import Interrupts
 from parallelz.engine.tasks.leftovers import Leftovers
@@ -37,6 +38,7 @@ from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     CheckFiles,
     ClearNamespace,
+    CloseActor,
     DebuggerSaid,
     DropTasks,
     EngineReturned,
@@ -173,7 +175,7 @@ class IoThread:
         """Return what a new controller must know about this engine."""
         task_ids, runs, count = self._shared.queue.begin(self._control.controller_id)
         count = -1 if self._parent is None else count
-        returned: Item = (EngineReturned(task_ids, runs, count), ())
+        returned: Item = (EngineReturned(task_ids, runs, count, list(actors.open)), ())
         changed: list[Item] = [(message, ()) for message in relay.unanswered()]
         return [returned, *self._results.unacknowledged("bulk"), *changed]
 
@@ -195,6 +197,8 @@ class IoThread:
                 self._shared.call_between(partial(self._runner.run_call, call))
             case ClearNamespace():
                 self._shared.call_between(partial(self._clear, message.request_key))
+            case CloseActor():
+                self._shared.call_between(partial(self._shared.close_actor, message.actor_id))
             case KeepResults() if self._shared.kept is not None:
                 self._shared.kept.add(message)
             case TakeStacks():

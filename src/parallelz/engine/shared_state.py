@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable
+from functools import partial
 from types import FrameType
 
 from parallelz.engine.crash_log.log import CrashLog, Phase
 from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.tasks.actors import actors
 from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.results import Results
-from parallelz.engine.tasks.runner import Runner
+from parallelz.engine.tasks.runner import MainThreadCall, Runner
 from parallelz.engine.tasks.workqueue import WorkQueue
-from parallelz.protocol.messages import (
-    Message,
-)
+from parallelz.ids import TaskId
+from parallelz.protocol.actor_calls import CLOSE
+from parallelz.protocol.messages import Message
+from parallelz.serialize.payload import ACTOR
 from parallelz.transport.sockets import Waker
 from parallelz.transport.value_files import ValueFiles
+
+logger = logging.getLogger(__name__)
 
 TERMINATED = "stopped by SIGTERM, as when its cluster or batch job ends"
 EXIT_BROKEN = 76
@@ -63,6 +69,21 @@ class SharedState:
         """Have the I/O thread send a message."""
         self.reports.append(message)
         self.io_waker.wake()
+
+    def close_actor(self, actor_id: TaskId) -> None:
+        """Close an actor without its client; only for the main thread, between two tasks."""
+        if (task := actors.closing_task(actor_id)) is None:
+            return
+        call = MainThreadCall(partial(self.runner.call, task, (ACTOR, (actor_id, CLOSE), {})))
+        self.runner.run_call(call)
+        if (error := call.future.exception()) is not None:
+            logger.error("! closing the actor %s has failed", actor_id, exc_info=error)
+            actors.end(actor_id)
+
+    def close_actors(self) -> None:
+        """Do that for all actors, because the engine ends."""
+        for actor_id in list(actors.open):
+            self.close_actor(actor_id)
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
         """Make both threads end. The first reason counts."""

@@ -173,6 +173,8 @@ class Connection:
         otherwise "". `Cluster` sets it.
     at_close
         Called before the user closes the connection.
+    close_actors
+        Closes the actors of this client. Call it before its cluster stops.
     why_stuck
         Why no unfinished task can run on the engines of the cluster, as far as `LastTasks` has
         found out; otherwise "".
@@ -196,6 +198,7 @@ class Connection:
         self.history_start = 0
         self.why_no_engines: Callable[[], str] = lambda: ""
         self.at_close: list[Callable[[], object]] = []
+        self.close_actors: Callable[[], None] = lambda: None
         self.why_stuck = ""
         self.end = ""  # why the connection is closed; "": it is open
         self._next_request = 0  # changed in the context of `_registration`

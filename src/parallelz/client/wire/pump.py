@@ -43,7 +43,7 @@ from parallelz.protocol.messages import Goodbye, Message, RunMeanwhile
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import inline_bytes
 from parallelz.system import waits
-from parallelz.system.lending import Lender
+from parallelz.system.lending import Lender, refuse_in_method, running_methods
 from parallelz.system.own_signals import WAIT_MAX_S
 from parallelz.system.signal_delay import signal_delay
 from parallelz.system.warn_user import warn_user
@@ -605,6 +605,10 @@ def wait_in_task(
     They use it only if no other engine has room. Such a task may take longer than
     `timeout_s`.
     """
+    if running_methods:
+        if ledger.awaited and timeout_s != 0:
+            refuse_in_method("wait for a task")
+        return pump.wait(is_done, timeout_s)
     until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
     pause_s = LEND_AFTER_S
     while True:

@@ -1,0 +1,199 @@
+"""Turns the calls of an actor into direct tasks, and explains their failures."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import NamedTuple, NoReturn
+
+from msgspec.structs import replace
+
+from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.results.outcomes import Failed, is_parallelz_error
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.definitions import Fixed
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import EngineError
+from parallelz.ids import EngineId, TaskId, digest_of
+from parallelz.protocol.actor_calls import CLOSE, NEXT, Create
+from parallelz.protocol.messages import AbortTasks, CancelTasks, TaskOptions
+from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import ACTOR
+from parallelz.serialize.writable_arrays import wanting_writable
+from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import DataLossWarning
+
+__tracebackhide__ = is_parallelz_error
+
+Function = Callable[..., object]
+
+
+class Address(NamedTuple):
+    """All that another process needs to call an actor, besides its factory."""
+
+    actor_id: TaskId
+    engine_id: EngineId
+    name: str
+
+
+class CallResult(AsyncResult):
+    """The result of a call of an actor."""
+
+    __slots__ = ("_caller",)
+
+    def __init__(self, caller: Caller, submission: Submission) -> None:
+        super().__init__(caller.connection, submission, is_single=True)
+        self._caller = caller
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(
+            f"{self._name}() returns an AsyncResult, which is neither true nor false. For the"
+            " value, add .get()"
+        )
+
+    @property
+    def _has_unseen_error(self) -> bool:
+        """Whether the call has failed, and nobody has looked at its result."""
+        failures = self._submissions()[0].failures
+        return failures is not None and failures.count > 0 and not failures.is_seen
+
+    def _value(self, number: int) -> object:
+        is_new = not self._values
+        value = super()._value(number)
+        if is_new and type(value) is Failed:
+            value.error = self._caller.cause_of(self, value.error)
+        return value
+
+
+class Caller:
+    """Submits the calls of one actor through one connection.
+
+    Attributes
+    ----------
+    creation
+        The call of the factory. None: another client has made it.
+    closing
+        The call that closes the actor. None: this client has not made it.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        address: Address,
+        factory: Function,
+        options: TaskOptions | None = None,
+    ) -> None:
+        self.connection = connection
+        self.address = address
+        self.factory = factory
+        self.creation: CallResult | None = None
+        self.closing: CallResult | None = None
+        self._options = options
+        self._engine_ids = [address.engine_id]  # its submissions have this very list
+        self._shipped: Definition | None = None  # the factory, as of the latest call
+        self._by_name: dict[str, Fixed] = {}  # the same, for each method
+        self._is_stream = self._is_loss_known = self._is_end_known = False
+
+    def create(
+        self, create: Create, args: tuple[object, ...], kwargs: dict[str, object]
+    ) -> None:
+        """Call the factory, which gives the actor its id."""
+        options = replace(self._options or TaskOptions(), creates_actor=True)
+        self._ship()
+        self.creation = self._submit(create.name, (create, *args), kwargs, options)
+        self.address = self.address._replace(actor_id=self.creation.msg_ids[0])
+        self._is_stream = create.is_stream
+
+    def call(
+        self, operation: str | Function, args: tuple[object, ...], kwargs: dict[str, object]
+    ) -> CallResult:
+        """Call a method by its name, or a function with the object."""
+        if self.closing is not None:
+            raise RuntimeError(f"the actor {self.address.name} is closed. Create a new one")
+        self._ship()
+        method = operation if isinstance(operation, str) else name_of(operation)
+        name = f"{self.address.name}.{'__next__' if operation is NEXT else method}"
+        return self._submit(name, (operation, *args), kwargs, self._options)
+
+    def _ship(self) -> None:
+        """Use the factory as it is now, with its globals and the client's initializers."""
+        self.connection.check_open()
+        definition = self.connection.definitions.of(self.factory)
+        if self._shipped is None or definition.digest != self._shipped.digest:
+            self._shipped, self._by_name = definition, {}
+
+    def _submit(
+        self,
+        name: str,
+        args: tuple[object, ...],
+        kwargs: dict[str, object],
+        options: TaskOptions | None,
+    ) -> CallResult:
+        by_name = self._by_name
+        if (function := by_name.get(name)) is None:
+            # The controller keeps one name and one duration for each digest.
+            assert self._shipped is not None
+            digest = digest_of([self._shipped.digest, name.encode(errors="replace")])
+            function = by_name[name] = Fixed(replace(self._shipped, digest=digest, name=name))
+        call = wanting_writable((ACTOR, (self.address.actor_id, *args), kwargs))
+        sent = self.connection.submit_direct(function, call, self._engine_ids, options)
+        return CallResult(self, sent)
+
+    def cause_of(self, result: CallResult, error: Exception) -> Exception:
+        """Return what to raise for a call that has ended with an error."""
+        if type(error) is EngineError:
+            self._is_loss_known = True
+            return EngineError(f"the actor {self.address.name} is lost: {error}")
+        creation = self.creation
+        if creation is None or result is creation or not creation.ready():
+            return error
+        return creation.exception() or error
+
+    # -- the end ---------------------------------------------------------------------------
+
+    def interrupt(self) -> None:
+        """Cancel the unfinished calls, without ending the engine."""
+        if ids := self._unfinished():
+            self.connection.ask(lambda n: CancelTasks(n, ids, math.inf), is_read=False)
+
+    def _unfinished(self) -> list[TaskId]:
+        awaited = list(self.connection.ledger.awaited.singles.values())
+        own = [each.task_id(0) for each in awaited if each.engine_ids is self._engine_ids]
+        return [
+            each for each in own if self.closing is None or each not in self.closing.msg_ids
+        ]
+
+    def begin_closing(self, *, is_dropped: bool = False) -> CallResult:
+        """Close the actor after its earlier calls; a stream drops those that are waiting.
+
+        `is_dropped`: the caller is a destructor, in which pickling could deadlock.
+        """
+        if self.closing is None:
+            if not is_dropped:
+                self._ship()
+            if self._is_stream and (ids := self._unfinished()):
+                self.connection.ask(lambda n: AbortTasks(n, ids), is_read=False)
+            self.closing = self._submit(
+                f"{self.address.name}.close", (CLOSE,), {}, self._options
+            )
+        return self.closing
+
+    def finish_closing(self) -> None:
+        """Wait until the actor is closed, and report once what has gone wrong."""
+        closing, creation = self.begin_closing(), self.creation
+        closing.wait()
+        if self._is_end_known:
+            return
+        self._is_end_known, is_loss_known = True, self._is_loss_known
+        is_failed = creation is not None and creation.ready() and creation._count_failures()
+        try:
+            if creation is not None and is_failed:
+                closing.successful()  # its error would only follow from that one
+                if creation._has_unseen_error:
+                    creation.get()
+            else:
+                closing.get_or_cancel()
+        except EngineError as error:
+            if not is_loss_known:
+                warn_user(f"{error}. So it may not have been closed", DataLossWarning)

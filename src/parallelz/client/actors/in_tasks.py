@@ -1,0 +1,70 @@
+"""Lets tasks call actors: an engine keeps a client for that, and a task awaits its calls."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections import deque
+
+from parallelz.client.actors.calls import Address, CallResult
+from parallelz.client.actors.lifetime import by_client
+from parallelz.client.wire.connect import connect
+from parallelz.client.wire.connection import Connection
+from parallelz.errors import ConnectionFileError
+from parallelz.ids import program_of, session_of
+from parallelz.lru import LRU
+from parallelz.system.lending import lenders
+
+CONNECT_TIMEOUT_S = 60.0  # the controller may be restarting
+PROGRAMS_COUNT_MAX = 4
+
+# By program, because engines keep the globals and initializers of programs apart.
+_connections: LRU[str, Connection] = LRU(PROGRAMS_COUNT_MAX)
+_connecting = threading.Lock()
+_calls: dict[str, deque[CallResult]] = {}  # by task; several, if one has lent its engine
+
+
+def connection_for(address: Address) -> Connection:
+    """Return the connection through which this process calls an actor."""
+    client = session_of(address.actor_id)
+    if (own := by_client.get(client)) is not None:
+        return own.connection
+    if not lenders:
+        raise RuntimeError(
+            f"this process cannot call the actor {address.name}: a handle works only while the"
+            " client that created it is open, in that program and in the tasks of its cluster"
+        )
+    with _connecting:
+        connection = _connections.get(program_of(client))
+        if connection is None or connection.is_closed:
+            try:
+                connection = connect(None, None, None, "", CONNECT_TIMEOUT_S, None, None)
+            except ConnectionFileError as error:
+                error.add_note(f"The task needs a client to call the actor {address.name}.")
+                raise
+        _connections.put(program_of(client), connection)
+    return connection
+
+
+def await_at_end(result: CallResult) -> None:
+    """Let the running task, if there is one, end only after this call."""
+    if lenders and (task_id := lenders[0].running_id):
+        lenders[0].after_each_task(_await_calls)
+        calls = _calls.setdefault(task_id, deque())
+        while calls and calls[0].ready() and not calls[0]._has_unseen_error:
+            calls.popleft()
+        calls.append(result)
+
+
+def _await_calls() -> None:
+    """Wait for the calls of the task that ends; raise the first error that it has not read."""
+    calls = _calls.pop(lenders[0].running_id, ()) if _calls else ()
+    if not calls or isinstance(sys.exception(), KeyboardInterrupt):  # a cancelled task must end
+        return
+    for result in calls:
+        result.wait()
+    failed = [result for result in calls if result._has_unseen_error]
+    errors = [result.exception() for result in failed]
+    if errors and errors[0] is not None:
+        errors[0].add_note(f"The task called {failed[0]._name}, and did not read this result.")
+        raise errors[0]

@@ -1,0 +1,101 @@
+"""Closes the actors of a client before the client closes, its cluster stops or Python exits."""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import sys
+from weakref import WeakValueDictionary
+
+from parallelz.client.actors.calls import Caller
+from parallelz.client.last_tasks import NOTICE_S
+from parallelz.client.wire.connection import Connection
+from parallelz.errors import ClientClosed, ClusterError
+from parallelz.ids import SessionId, TaskId
+from parallelz.protocol.safe_strings import text_of
+from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning, DataLossWarning
+
+by_client: WeakValueDictionary[SessionId, OwnActors] = WeakValueDictionary()
+
+
+class OwnActors:
+    """The actors that one client has created. Its connection keeps this object alive.
+
+    Attributes
+    ----------
+    callers
+        Those that are open or being closed, by id.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.callers: dict[TaskId, Caller] = {}
+        connection.close_actors = self.close
+        connection.at_close.append(self.close)
+        by_client[connection.session_id] = self
+        # Again, so that it runs before the hook that stops this client's cluster.
+        atexit.unregister(_close_all)
+        atexit.register(_close_all)
+
+    def add(self, caller: Caller) -> None:
+        """Add a new actor, and forget those that are closed."""
+        for actor_id, each in list(self.callers.items()):
+            if each.closing is not None and each.closing.ready():
+                self.callers.pop(actor_id, None)
+        self.callers[caller.address.actor_id] = caller
+
+    def close(self) -> None:
+        """Close all actors and wait for that; warn of each that fails."""
+        callers, self.callers = list(self.callers.values()), {}
+        with contextlib.suppress(ClientClosed, ClusterError):  # then the engines close them
+            for caller in callers:
+                begin_closing(caller)
+            for caller in callers:
+                self._finish(caller)
+
+    def _finish(self, caller: Caller) -> None:
+        name = caller.address.name
+        if not caller.begin_closing().wait(NOTICE_S):
+            warn_user(
+                f"the client waits until the actor {name} has finished its calls and is closed;"
+                " press Ctrl-C to stop waiting",
+                ClusterWarning,
+            )
+        try:
+            caller.finish_closing()
+        except (ClientClosed, ClusterError, Warning):
+            raise
+        except Exception as error:  # noqa: BLE001 - of the user's code; the others must close
+            cause = f"{type(error).__name__}: {text_of(error)}"
+            warn_user(f"the actor {name} was not closed, because of {cause}", DataLossWarning)
+
+
+def own_actors(connection: Connection) -> OwnActors:
+    """Return the actors of a client."""
+    return by_client.get(connection.session_id) or OwnActors(connection)
+
+
+def begin_closing(caller: Caller) -> None:
+    """Close an actor after its calls, or without them if the user has just pressed Ctrl-C."""
+    if isinstance(sys.exception(), KeyboardInterrupt):
+        caller.interrupt()
+    caller.begin_closing()
+
+
+def close(caller: Caller) -> None:
+    """Close an actor and wait for that, unless its client has done so."""
+    if not caller.connection.is_closed:
+        begin_closing(caller)
+        caller.finish_closing()
+
+
+def drop(caller: Caller) -> None:
+    """Close an actor whose handle was dropped, without waiting."""
+    with contextlib.suppress(ClientClosed, ClusterError):
+        caller.begin_closing(is_dropped=True)
+
+
+def _close_all() -> None:
+    for own in list(by_client.values()):
+        own.close()
