@@ -17,7 +17,6 @@ from parallelz import Client, Cluster
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[3]
-PAGES = sorted(page for page in ROOT.glob("docs/*.md") if "\n>>> " in page.read_text("utf-8"))
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 SCRIPT_TIMEOUT_S = 120
 TUTORIAL = (ROOT / "docs" / "first_steps.md").read_text("utf-8")
@@ -44,6 +43,9 @@ def _sessions(page: Path) -> list[doctest.Example]:
     parser = doctest.DocTestParser()
     text = page.read_text("utf-8")
     return [each for block in _python_blocks(text) for each in parser.get_examples(block)]
+
+
+PAGES = sorted(page for page in ROOT.glob("docs/*.md") if _sessions(page))
 
 
 def _run(
@@ -108,9 +110,18 @@ def _assert_page_shows(page: str, output: str) -> None:
     assert doctest.OutputChecker().check_output(shown, output, OPTIONS), output
 
 
-def test_the_first_example_prints_what_its_comment_says(tmp_path: Path) -> None:
-    script, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
-    assert script.strip() in (ROOT / "docs" / "index.md").read_text("utf-8")
+def test_the_first_example_gives_the_same_numbers_twice(tmp_path: Path) -> None:
+    example, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
+    assert example.strip() in (ROOT / "docs" / "index.md").read_text("utf-8")
+    given = "import random\nstars = range(3)\nfit = lambda star: star + random.random()\n"
+    script = f"{given}{example}print([int(each) for each in fits], fits)"
+    first = _output_of(script, tmp_path)
+    assert first.startswith("[0, 1, 2] ")
+    assert _output_of(script, tmp_path).endswith(first)
+
+
+def test_the_second_example_prints_what_its_comment_says(tmp_path: Path) -> None:
+    _, script, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
     assert _output_of(script, tmp_path) == script.rpartition("  # ")[2]
 
 
