@@ -27,6 +27,7 @@ version_info = (0, 4, 0)
 
 _HOMES = {
     "ALL_COMPLETED": "concurrent.futures",
+    "Actor": "parallelz.client.actors.handle",
     "AlreadyDisplayedError": "parallelz.errors",
     "AsyncHubResult": "parallelz.client.results.recorded",
     "AsyncMapResult": "parallelz.client.results.map_results",
@@ -68,6 +69,7 @@ _HOMES = {
     "RemoteError": "parallelz.errors",
     "RemoteFunction": "parallelz.client.views.remote",
     "SerializationError": "parallelz.errors",
+    "Stream": "parallelz.client.actors.stream",
     "TaskAborted": "parallelz.errors",
     "TaskFuture": "parallelz.client.executors.executor",
     "TaskLost": "parallelz.errors",

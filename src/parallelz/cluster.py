@@ -595,6 +595,8 @@ class Cluster:
         for connection in connections:
             connection.pump.expected_end = "this cluster was stopped by stop_cluster()"
         try:
+            for connection in connections:
+                connection.close_actors()
             wait_for_copies(connections)
             warn_of_unfinished(connections)
             wait_for_history(connections)
@@ -723,6 +725,8 @@ class Cluster:
             client, self._client = self._client, None
             if client is not None:
                 steps.callback(client.connection.close, CLUSTER_STOPPED, ends_cluster=True)
+            for connection in self._control.connections:
+                connection.close_actors()
             wait_for_copies(self._control.connections)
             wait_for_history(self._control.connections)
 

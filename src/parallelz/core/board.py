@@ -389,6 +389,8 @@ class Board:
             self.alarms.clear(task_id)
         self.tasks.remove(batch)
         ok = status == "ok"
+        if not ok and batch.is_direct:
+            self.roster.remove_actor(batch.id)  # if it was to create one
         session_id, number, count = batch.session_id, batch.number, batch.count
         self.ended_counts[status] += count
         if (ended := self.ended.get(session_id)) is not None:

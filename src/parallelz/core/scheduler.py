@@ -59,6 +59,7 @@ from parallelz.ids import SessionId, number_of, series_end
 from parallelz.protocol.first_errors import RETRIED, first_error_text, line_of
 from parallelz.protocol.messages import (
     AbortTasks,
+    ActorChanged,
     BatchFinished,
     CancelTasks,
     DrainEngines,
@@ -153,6 +154,8 @@ class Scheduler:
                 self._drain(event)
             case RunMeanwhile():
                 self._lend(event, source)
+            case ActorChanged():
+                self._note_actor(event, source)
             case EngineArrived():
                 self._join(event)
             case EngineReachability():
@@ -398,8 +401,7 @@ class Scheduler:
         if engine is None or engine.is_away:
             return
         self.board.planner.note_lender(engine, self.board.now_s)
-        head = engine.direct.head()
-        for task_id in (*event.task_ids, *([] if head is None else [head.id])):
+        for task_id in (*event.task_ids, *(head.id for head in engine.direct.heads())):
             batch = self.tasks.find(task_id)
             if batch is not None and batch.is_direct:
                 # Direct tasks start in order, also if the awaited one is behind others.
@@ -445,10 +447,17 @@ class Scheduler:
     def _take_back_balanced(self, engine: Engine) -> None:
         """Recall the tasks that other engines can run from one that gets nothing new."""
         self.roster.sort(engine)
+        self.roster.spare_actors()
         self.board.recall_waiting(engine, is_direct=False)
 
+    def _note_actor(self, event: ActorChanged, source: SessionId) -> None:
+        if not event.is_open:
+            self.roster.remove_actor(event.actor_id)
+        elif (engine := self.roster.by_session.get(source)) is not None:
+            self.roster.add_actor(event.actor_id, engine)
+
     def _join(self, event: EngineArrived) -> None:
-        engine = self.roster.add(event.engine, event.site)
+        engine = self.roster.add(event.engine, event.site, event.actors)
         self.board.planner.add(engine, self.board.now_s + event.left_s)
         self.intake.engine_joined()
         self.shortage.note_engine(engine)

@@ -10,7 +10,17 @@ from contextlib import AbstractContextManager
 from itertools import islice, repeat
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, ClassVar, Literal, Never, Self, SupportsIndex, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Literal,
+    Never,
+    Self,
+    SupportsIndex,
+    cast,
+    overload,
+)
 
 from parallelz.client import engines, history, tasks
 from parallelz.client.cache.calls import CacheChoice, CachedCalls, cache_of, refuse_cache
@@ -91,6 +101,10 @@ from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.store.result_cache import Cache
 from parallelz.store.tags import TagValue
 from parallelz.system.text_files import read_text
+
+if TYPE_CHECKING:
+    from parallelz.client.actors.handle import Actor
+    from parallelz.client.actors.stream import Stream
 
 __tracebackhide__ = is_parallelz_error
 
@@ -403,6 +417,30 @@ class View(ABC):
     @abstractmethod
     def _aim(self, chosen: int | Sequence[int] | None) -> None:
         """Set the engines of the view; None: all."""
+
+    # -- actors and streams ----------------------------------------------------------------
+
+    def actor(
+        self, factory: Callable[..., object], /, *args: object, **kwargs: object
+    ) -> Actor:
+        """Create ``factory(*args, **kwargs)`` on one engine, where it stays; return its handle.
+
+        This does not wait for the factory. If that raises an error, so does each call. The
+        engine is the one with the fewest actors, among those with the view's ``labels`` and
+        ``resources``. Flags such as ``retries`` and ``cache`` are refused.
+        """
+        from parallelz.client.actors.creation import new_actor  # most programs have none
+
+        return new_actor(self, flags_set(self), factory, (args, kwargs))
+
+    def stream(self, f: Callable[..., object], /, *args: object, **kwargs: object) -> Stream:
+        """Run the generator ``f(*args, **kwargs)`` on one engine; return an iterator over it.
+
+        It starts at once, and stays a few values ahead of you. The rules of `actor` apply.
+        """
+        from parallelz.client.actors.creation import new_stream
+
+        return new_stream(self, flags_set(self), f, (args, kwargs))
 
     # -- maps ------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
+from parallelz.engine.tasks.actors import actors
 from parallelz.engine.tasks.monitor import TaskMonitor
 from parallelz.engine.tasks.thread_pools import call_with_threads
 from parallelz.engine.tasks.tracing import Tracing
@@ -38,7 +39,7 @@ from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, SEEDED, Call
+from parallelz.serialize.payload import ACTOR, BOUND_CHUNK, CHUNK, JOINT, PLAIN, SEEDED, Call
 from parallelz.serialize.reducers import files
 from parallelz.serialize.references import (
     column_may_refer,
@@ -182,7 +183,8 @@ class Runner:
         arguments, self.failed_arguments = self.failed_arguments, ()
         try:  # this may run the user's code
             for call in self.after_task:
-                call()
+                with contextlib.suppress(Exception):  # the task's own error comes first
+                    call()
             add_hint(error)
             info, pickled = describe(error, files_to_skip())
             ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
@@ -285,6 +287,8 @@ class Runner:
             self.is_disturbed = True  # the next task needs the usual global values again
         if (kwargs and kwargs.pop(WRITABLE, False)) or writable_arrays.is_for_all_calls:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
+        if kind == ACTOR:
+            function, kind, args = actors.prepare(task, function, args)
         is_seeded = kind & SEEDED != 0
         if is_seeded:
             _watch_generators()
