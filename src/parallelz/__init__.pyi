@@ -2,6 +2,8 @@
 
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, FIRST_EXCEPTION
 
+from parallelz.client.actors.handle import Actor
+from parallelz.client.actors.stream import Stream
 from parallelz.client.client import Client
 from parallelz.client.executors.executor import TaskFuture, ViewExecutor
 from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
@@ -70,6 +72,7 @@ __all__ = [
     "ALL_COMPLETED",
     "FIRST_COMPLETED",
     "FIRST_EXCEPTION",
+    "Actor",
     "AlreadyDisplayedError",
     "AsyncHubResult",
     "AsyncMapResult",
@@ -109,6 +112,7 @@ __all__ = [
     "RemoteError",
     "RemoteFunction",
     "SerializationError",
+    "Stream",
     "TaskAborted",
     "TaskFuture",
     "TaskLost",
