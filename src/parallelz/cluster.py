@@ -19,24 +19,14 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from parallelz import settings
-from parallelz.client.client import Client
-from parallelz.client.last_tasks import (
-    CLUSTER_STOPPED,
-    LastTasks,
-    wait_for_copies,
-    wait_for_history,
-    warn_of_unfinished,
-)
-from parallelz.client.magics.activation import is_interactive
-from parallelz.client.results.html_table import html_table
 from parallelz.client.suggestions import OF_CLUSTERS, explaining
-from parallelz.client.wire.closing import exit_handler
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.control.local import LocalControl
 from parallelz.errors import ClusterError
+from parallelz.ipython_shell import is_interactive
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster
 from parallelz.launch.config.files import read_configuration
@@ -58,6 +48,10 @@ from parallelz.options.values import (
 from parallelz.scaling import waiting
 from parallelz.serialize.reducers.unsendable import never_sent
 
+if TYPE_CHECKING:
+    from parallelz.client.client import Client
+    from parallelz.client.last_tasks import LastTasks
+
 __all__ = ["Cluster", "ClusterRunning", "NoCluster"]
 
 
@@ -76,6 +70,8 @@ def awaited(
     async def twin(self: C, /, *args: P.args, **kwargs: P.kwargs) -> R:
         # Imported here because it is slow; a caller that awaits has it already.
         import asyncio
+
+        from parallelz.client.wire.closing import exit_handler
 
         try:
             return await asyncio.to_thread(method, self, *args, **kwargs)
@@ -435,6 +431,8 @@ class Cluster:
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the controller, the sets of engines, and their logs."""
+        from parallelz.client.results.html_table import html_table
+
         launched: dict[str, Launcher] = {}
         if (controller := self._control.shown_controller()) is not None:
             launched["controller"] = controller
@@ -519,6 +517,8 @@ class Cluster:
 
     def connect_client_sync(self, **options: Any) -> Client:  # noqa: ANN401
         """Return a new `Client` of this cluster, with these options. You must close it."""
+        from parallelz.client.client import Client
+
         client = Client(cluster=self, **options)
         self._control.add_client(client)
         return client
@@ -591,6 +591,12 @@ class Cluster:
             If some engines cannot be stopped. Everything else is stopped, and you can try
             again.
         """
+        from parallelz.client.last_tasks import (
+            wait_for_copies,
+            wait_for_history,
+            warn_of_unfinished,
+        )
+
         connections = self._control.all_connections()
         for connection in connections:
             connection.pump.expected_end = "this cluster was stopped by stop_cluster()"
@@ -693,6 +699,8 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        from parallelz.client.last_tasks import warn_of_unfinished
+
         try:
             if kind is None:
                 self._last_tasks().wait()
@@ -709,6 +717,8 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        from parallelz.client.last_tasks import warn_of_unfinished
+
         try:
             if kind is None:
                 await self._last_tasks().wait_async()
@@ -720,6 +730,12 @@ class Cluster:
     # -- inside --------------------------------------------------------------------------------
 
     def _end_block(self) -> None:
+        from parallelz.client.last_tasks import (
+            CLUSTER_STOPPED,
+            wait_for_copies,
+            wait_for_history,
+        )
+
         with contextlib.ExitStack() as steps:  # in reverse order, even after Ctrl-C
             steps.callback(self._control.stop_cluster)
             client, self._client = self._client, None
@@ -731,6 +747,8 @@ class Cluster:
             wait_for_history(self._control.connections)
 
     def _last_tasks(self) -> LastTasks:
+        from parallelz.client.last_tasks import LastTasks
+
         return LastTasks(self._control.connections, self._control.may_get_engines)
 
     @contextlib.contextmanager

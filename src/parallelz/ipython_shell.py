@@ -19,6 +19,11 @@ def is_notebook() -> bool:
     return hasattr(running_shell(), "kernel")
 
 
+def is_interactive() -> bool:
+    """Return whether this process is a prompt or a notebook."""
+    return hasattr(sys, "ps1") or running_shell() is not None
+
+
 def name_of_cell(file: str) -> str:
     """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are."""
     shell = running_shell()

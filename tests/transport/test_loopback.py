@@ -9,7 +9,7 @@ from parallelz.protocol.connection import Heartbeat
 from parallelz.system.descriptors import allow_open_files
 from parallelz.transport import security
 from parallelz.transport.endpoint import endpoint_for
-from parallelz.transport.sockets import read_monitor
+from parallelz.transport.frames import read_monitor
 from parallelz.transport.zmq_client import ZmqClient
 from parallelz.transport.zmq_server import Router
 

@@ -2,7 +2,8 @@
 
 This file has the signatures and the documentation. The work is done by views, and by functions
 of the connection: for engines in `engines`, for tasks in `tasks`, for past tasks in `history`,
-and for the present state in `state`.
+and for the present state in `state`. A method imports its feature, so that a program loads only
+what it uses.
 """
 
 from __future__ import annotations
@@ -12,36 +13,34 @@ import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from concurrent.futures import Future
+from functools import cached_property
 from pathlib import Path
-from typing import Any, Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    ParamSpec,
+    Self,
+    SupportsIndex,
+    TypeVar,
+    overload,
+)
 
 from parallelz import settings
-from parallelz.client import debugger, engines, history, state, tasks
-from parallelz.client.dashboard import ClientDashboard, Dashboard
+from parallelz.client import engines, tasks
 from parallelz.client.engines import SomeTargets, Targets
 from parallelz.client.error_hooks import give_hints
-from parallelz.client.executors.executor import ViewExecutor
 from parallelz.client.initializers import add_initializer, check_initializer, with_initializer
 from parallelz.client.magics import activation
-from parallelz.client.maps.imap import LazyMapIterator
-from parallelz.client.performance.past_run import Chosen, read_run
-from parallelz.client.performance.profile import Profile, profile_now
-from parallelz.client.performance.stacks import StacksNow, stacks_now
-from parallelz.client.pool.view_pool import ViewPool
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
-from parallelz.client.saved import saving
-from parallelz.client.showing import client_html, client_text, live_table, show_link
-from parallelz.client.sidecars.dask_cluster import DaskCluster
-from parallelz.client.sidecars.ray_cluster import RayCluster
 from parallelz.client.suggestions import OF_CLIENTS, explaining
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.client_views import ClientViews, apply_packed, with_conditions
 from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction
-from parallelz.client.views.resubmit import resubmit
 from parallelz.client.wire.backpressure import (
     OUTSTANDING_MAX,
     WhenFull,
@@ -61,6 +60,18 @@ from parallelz.serialize.modules.uploads import Upload, upload_of
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.store.tags import TagValue
+
+if TYPE_CHECKING:
+    from parallelz.client import state
+    from parallelz.client.dashboard import ClientDashboard, Dashboard
+    from parallelz.client.executors.executor import ViewExecutor
+    from parallelz.client.maps.imap import LazyMapIterator
+    from parallelz.client.performance.past_run import Chosen
+    from parallelz.client.performance.profile import Profile
+    from parallelz.client.performance.stacks import StacksNow
+    from parallelz.client.pool.view_pool import ViewPool
+    from parallelz.client.sidecars.dask_cluster import DaskCluster
+    from parallelz.client.sidecars.ray_cluster import RayCluster
 
 __tracebackhide__ = is_parallelz_error
 
@@ -162,18 +173,37 @@ class Client:
         self.when_full = when_full
         self._block = False
         self._views = ClientViews()
-        self._dashboard = ClientDashboard(self.connection)
-        self._dask = DaskCluster(self.connection)
-        self._ray = RayCluster(self.connection)
         _clients[next(_numbers)] = self
         give_hints()
         activation.activate_for_first(open_clients)
 
+    @cached_property
+    def _dashboard(self) -> ClientDashboard:
+        from parallelz.client.dashboard import ClientDashboard
+
+        return ClientDashboard(self.connection)
+
+    @cached_property
+    def _dask(self) -> DaskCluster:
+        from parallelz.client.sidecars.dask_cluster import DaskCluster
+
+        return DaskCluster(self.connection)
+
+    @cached_property
+    def _ray(self) -> RayCluster:
+        from parallelz.client.sidecars.ray_cluster import RayCluster
+
+        return RayCluster(self.connection)
+
     def __repr__(self) -> str:
+        from parallelz.client.showing import client_text
+
         return f"<Client: {client_text(self.connection)}>"
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the engines, and what this client awaits."""
+        from parallelz.client.showing import client_html
+
         return client_html(self.connection, self._dashboard.link())
 
     @ipyparallel_keywords
@@ -291,6 +321,8 @@ class Client:
         Each engine first calls ``initializer(*initargs)``. Only the tasks of this executor see
         what that sets.
         """
+        from parallelz.client.executors.executor import ViewExecutor
+
         check_initializer(initializer)
         view = self.load_balanced_view(targets)
         view, release = with_initializer(view, initializer, initargs)
@@ -304,6 +336,8 @@ class Client:
         initargs: Iterable[object] = (),
     ) -> ViewPool:
         """Return all engines with the interface of `multiprocessing.Pool`; see `Pool`."""
+        from parallelz.client.pool.view_pool import ViewPool
+
         return ViewPool(self.load_balanced_view(), initializer, initargs)
 
     def activate(self, targets: Targets = "all", suffix: str = "") -> DirectView:
@@ -868,6 +902,8 @@ class Client:
             the history knows when they were submitted, started and ended. Empty for an unknown
             task.
         """
+        from parallelz.client import state
+
         return state.story(self.connection, task)
 
     def why(self, task: Jobs) -> str | list[str]:
@@ -879,6 +915,8 @@ class Client:
             As in `story`. For several tasks, a list of sentences is returned, which is printed
             with one line for all tasks that are alike.
         """
+        from parallelz.client import state
+
         return state.why(self.connection, task)
 
     def stacks(self, targets: Targets = "all") -> StacksNow:
@@ -897,6 +935,8 @@ class Client:
         StacksNow
             A list with an entry for each engine. It is printed as text, with the source lines.
         """
+        from parallelz.client.performance.stacks import stacks_now
+
         return stacks_now(self.connection, targets)
 
     def profile(self, targets: Targets = "all", seconds: float = 5.0) -> Profile:
@@ -916,6 +956,8 @@ class Client:
             At a prompt, a table of lines and functions. In notebooks, a flame graph, which
             `Profile.save` also writes to a file.
         """
+        from parallelz.client.performance.profile import profile_now
+
         return profile_now(self.connection, targets, seconds)
 
     def debug(self, task: Jobs = None, targets: SupportsIndex | None = None) -> None:
@@ -937,6 +979,8 @@ class Client:
         NothingToDebug
             If no task has failed, or the engine no longer has its frames. The message says why.
         """
+        from parallelz.client import debugger
+
         debugger.debug(self.connection, task, targets)
 
     def widget(self) -> ResultValue:
@@ -950,6 +994,8 @@ class Client:
         object
             A widget of Jupyter. Without anywidget, this client, whose table does not change.
         """
+        from parallelz.client.showing import live_table
+
         return live_table(self.connection, fallback=self)
 
     def dashboard(self, port: int | None = None, *, browser: bool = True) -> Dashboard:
@@ -986,6 +1032,8 @@ class Client:
         path
             Also write it to this file as JSON. None: do not write a file.
         """
+        from parallelz.client import state
+
         return state.dump(self.connection, path)
 
     def timeline(self, path: str | os.PathLike[str], tasks: Chosen = None) -> None:
@@ -1008,6 +1056,7 @@ class Client:
         QueryError
             If the query is invalid.
         """
+        from parallelz.client.performance.past_run import read_run
         from parallelz.client.performance.trace import write_trace
 
         write_trace(read_run(self.connection, tasks), path)
@@ -1024,6 +1073,7 @@ class Client:
             As in `timeline`.
         """
         from parallelz.client.performance.report import write_client_report  # slow to import
+        from parallelz.client.showing import show_link
 
         show_link("Report", write_client_report(self.connection, path, tasks))
 
@@ -1152,6 +1202,8 @@ class Client:
         KeyError
             If a task is not known.
         """
+        from parallelz.client.saved import saving
+
         return self._awaited(saving.get_result(self.connection, ids), block=block)
 
     def _awaited(self, result: AsyncResult, *, block: bool | None) -> AsyncResult:
@@ -1181,6 +1233,8 @@ class Client:
         KeyError
             If a task is not known.
         """
+        from parallelz.client import history
+
         return history.result_status(self.connection, msg_ids, status_only=status_only)
 
     def resubmit(
@@ -1230,6 +1284,8 @@ class Client:
         EngineError
             If the engine of a direct task has left. After any error, nothing was submitted.
         """
+        from parallelz.client.views.resubmit import resubmit
+
         result = resubmit(self, indices_or_msg_ids, function, flags)
         return self._awaited(result, block=block)
 
@@ -1258,6 +1314,8 @@ class Client:
         QueryError
             If the query is invalid.
         """
+        from parallelz.client import history
+
         return history.db_query(self.connection, query, keys)
 
     def hub_history(self) -> list[TaskId]:
@@ -1290,10 +1348,14 @@ class Client:
         `purge_hub_results` only affects the history, and `purge_local_results` only this
         client.
         """
+        from parallelz.client import history
+
         history.purge(self.connection, jobs, targets)
 
     def purge_hub_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
         """Delete finished tasks from the history; all else is as in `purge_results`."""
+        from parallelz.client import history
+
         history.purge_recorded(self.connection, jobs, targets)
 
     def purge_local_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
@@ -1318,6 +1380,8 @@ class Client:
         RuntimeError
             If a task has not ended. Then nothing is deleted.
         """
+        from parallelz.client import history
+
         history.purge_held(self.connection, jobs, targets)
 
     def purge_everything(self) -> None:
@@ -1328,6 +1392,8 @@ class Client:
         RuntimeError
             If a task of this client has not ended. Then nothing is deleted.
         """
+        from parallelz.client import history
+
         self.purge_local_results(history.ALL)
         self.purge_hub_results(history.ALL)
         self.connection.history_start = self.connection.submitted_count

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-from parallelz.client.results.error_text import error_text
 from parallelz.client.wire.closing import exit_handler
 from parallelz.errors import ParallelzError, RemoteError, rendered_traceback
 from parallelz.ipython_shell import running_shell
@@ -59,6 +58,8 @@ def _hint_first(
     then: Callable[..., object], kind: type, error: BaseException, trace: object
 ) -> None:
     """Add the hint. Show an error of ours, unless the program has a hook of its own."""
+    from parallelz.client.results.error_text import error_text
+
     add_read_only_hint(error)
     # Ubuntu installs apport's hook in every program.
     is_default = then is sys.__excepthook__ or "apport" in str(getattr(then, "__module__", ""))

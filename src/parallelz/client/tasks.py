@@ -10,7 +10,6 @@ from typing import Any, Protocol, SupportsIndex
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
 from parallelz.client.results.task_group import all_of, deadline_of, limit_of, time_left
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import statuses_of
@@ -169,6 +168,8 @@ def _wait_for_others(
     connection: Connection, task_ids: list[TaskId], until_s: float | None
 ) -> bool:
     """Query the history until these tasks have ended; return whether they ended in time."""
+    from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
+
     known_by_s = time.monotonic() + NEW_TASKS_S
     while task_ids:
         begin_s = time.monotonic()

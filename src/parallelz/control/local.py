@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import importlib
 import logging
 import os
 import signal
@@ -14,19 +15,15 @@ from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from traceback import walk_stack
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from parallelz import settings
-from parallelz.client.client import Client
-from parallelz.client.magics.activation import is_interactive
-from parallelz.client.showing import earlier_clusters_text
-from parallelz.client.wire.connection import Connection
-from parallelz.core.demand import Demand
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.preloading.choice import with_program_libraries
 from parallelz.errors import ClusterError
+from parallelz.ipython_shell import is_interactive
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts
 from parallelz.launch.config.options import ClusterConfig, launcher_options_for
@@ -43,12 +40,16 @@ from parallelz.launch.local.engines import LocalWatcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.scaling import waiting
-from parallelz.scaling.autoscaler import Autoscaler, check_jobs
-from parallelz.scaling.job_replacement import JobReplacer
 from parallelz.system import streams
 from parallelz.system.calls import fill_standard_streams
 from parallelz.system.lending import lenders
 from parallelz.system.process_groups import IS_POSIX
+
+if TYPE_CHECKING:
+    from parallelz.client.client import Client
+    from parallelz.client.wire.connection import Connection
+    from parallelz.scaling.autoscaler import Autoscaler
+    from parallelz.scaling.job_replacement import JobReplacer
 
 logger = logging.getLogger(__name__)
 
@@ -158,7 +159,7 @@ class LocalControl:
 
     def may_get_engines(self, present_count: int) -> bool:
         """Return whether more engines may join, given how many are present."""
-        if isinstance(self._scaling, Autoscaler) and not present_count:
+        if self._count_max is not None and self._scaling is not None and not present_count:
             return True
         return self._engine_sets.may_get_engines(present_count)
 
@@ -204,18 +205,24 @@ class LocalControl:
 
     def start_cluster(self, n: int | None) -> None:
         """Start the controller and engines. After a failure, the caller must stop the rest."""
+
         count = self.engine_count(n)
         config, most = self.config, max(count, self._count_max or 0)
         check_request(
             self._place(), most, config.engine, config.cluster.engines, config.engine_launcher
         )
         if not count:  # the user may be gone when the first job is submitted
+            from parallelz.scaling.autoscaler import check_jobs
+
             check_jobs(self._sample_set())
         controller = self._launch_controller()
         if controller.makes_files:
             controller.wait_ready(self.engine_timeout)
         if count:  # engines wait for the controller, so both can start at the same time
             self.start_engines(n)
+        importlib.import_module(
+            "parallelz.client.client"
+        )  # while those processes import theirs
         controller.wait_ready(self.engine_timeout)
         self._follow_demand(count)
         if not count and not self.shutdown_atexit:
@@ -398,6 +405,8 @@ class LocalControl:
 
     def _mention_earlier_clusters(self) -> None:
         """Tell the user which clusters of this process still run, in case a cell ran twice."""
+        from parallelz.client.showing import earlier_clusters_text
+
         running = {
             each.cluster_id: sum(one.n for one in each.engine_sets().values())
             for each in list(_started.values())
@@ -424,6 +433,9 @@ class LocalControl:
 
     def _follow_demand(self, count_min: int) -> None:
         if self._count_max is not None:
+            from parallelz.core.demand import Demand
+            from parallelz.scaling.autoscaler import Autoscaler
+
             most = max(count_min, self._count_max)
             demand = Demand(count_min, most, self.config.cluster.idle_timeout)
             self._scaling = Autoscaler(
@@ -453,6 +465,8 @@ class LocalControl:
 
     def _replace_jobs(self) -> None:
         # With `n_max`, `Autoscaler` submits jobs for the tasks that wait.
+        from parallelz.scaling.job_replacement import JobReplacer
+
         if self._scaling is None and self._count_max is None:
             self._scaling = JobReplacer(self._engine_sets, self._place(), self._connect)
 

@@ -6,7 +6,6 @@ import difflib
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Literal, SupportsIndex, TypeVar, overload
 
-from parallelz.client.cache.calls import cache_of
 from parallelz.client.initializers import add_step
 from parallelz.client.maps.arguments import (
     check_keywords,
@@ -222,7 +221,10 @@ def _check(
         if name in flags:
             option.check(flags[name])
     streams_of(flags.get("seed"))
-    cache_of(flags.get("cache"))
+    if "cache" in flags:
+        from parallelz.client.cache.calls import cache_of
+
+        cache_of(flags["cache"])
 
 
 def _unknown_keyword(name: str, flags: Sequence[str]) -> TypeError:

@@ -29,6 +29,7 @@ from parallelz.system.mappings import (
 )
 from parallelz.system.memory_files import new_memory_file
 
+PIECE_BYTES_MAX = 256 * 1024  # a larger frame crosses the network in pieces
 INLINE_BYTES_MAX = 16 * 1024
 """A buffer of this size or more gets its own frame."""
 

@@ -5,15 +5,18 @@ from __future__ import annotations
 import contextlib
 import time
 import weakref
+from typing import TYPE_CHECKING
 
-from parallelz.client.client import Client
-from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError
 from parallelz.launch.engine_sets import EngineSets
 from parallelz.launch.launcher import LaunchedController
 from parallelz.protocol.messages import EngineInfo
 from parallelz.system.pids import process_started
 from parallelz.transport.sockets import host_id
+
+if TYPE_CHECKING:
+    from parallelz.client.client import Client
+    from parallelz.client.wire.connection import Connection
 
 _DEATH_CHECK_PERIOD_S = 0.1  # how often launchers are checked while engines join
 _WITHOUT_WAITING = (

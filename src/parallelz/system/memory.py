@@ -10,8 +10,6 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import psutil
-
 from parallelz.system.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
 from parallelz.system.cores import job_memory_bytes
 
@@ -26,6 +24,8 @@ _VMSTAT = Path("/proc/vmstat")
 def physical_bytes() -> int:
     """Return the memory of this machine."""
     if sys.platform != "linux":
+        import psutil
+
         return int(psutil.virtual_memory().total)
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
@@ -43,6 +43,8 @@ def available_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     Cached files count as free, because the kernel drops them. Shared memory does not.
     """
     try:
+        import psutil  # clients need none of it
+
         left = int(psutil.virtual_memory().available)
     except OSError:  # no more files can be opened
         left = physical_bytes()

@@ -22,9 +22,9 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import DECODE_ERRORS, encode
 from parallelz.protocol.transfers import Piece, ReadPiece
 from parallelz.transport.addresses import Listening, listening, needs_ipv6
-from parallelz.transport.frames import MESSAGE_BYTES_MAX
+from parallelz.transport.frames import MESSAGE_BYTES_MAX, NO_WAIT, has_arrivals
 from parallelz.transport.security import ClusterSecrets
-from parallelz.transport.sockets import NO_WAIT, has_arrivals, new_socket
+from parallelz.transport.sockets import new_socket
 from parallelz.transport.zmq_client import ZmqClient
 from parallelz.transport.zmq_server import Router
 

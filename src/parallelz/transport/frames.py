@@ -14,21 +14,41 @@ from __future__ import annotations
 
 import atexit
 import functools
+import struct
 import weakref
 from collections.abc import Iterator, Sequence
 
 import zmq
 
-from parallelz.protocol.buffers import Frame, Pieces, WireFrame, size_of
+from parallelz.protocol.buffers import PIECE_BYTES_MAX, Frame, Pieces, WireFrame, size_of
 from parallelz.protocol.connection import Heartbeat
-from parallelz.transport.sockets import NO_WAIT, new_socket
+from parallelz.transport.sockets import new_socket
 
-PIECE_BYTES_MAX = 256 * 1024
 ENCRYPTION_BYTES_MAX = 1024  # CURVE adds much less than this to a piece
 MESSAGE_BYTES_MAX = PIECE_BYTES_MAX + ENCRYPTION_BYTES_MAX
 """libzmq closes a connection that sends a larger frame."""
 
+# Plain integers, because arithmetic with enum members is several times slower.
+NO_WAIT = int(zmq.NOBLOCK)
+_POLLIN = int(zmq.POLLIN)
 _MORE = int(zmq.SNDMORE)
+
+
+def has_arrivals(socket: zmq.Socket[bytes]) -> bool:
+    """Whether a message can be received at once. Cheaper than a failed `recv`."""
+    return bool(int(socket.getsockopt(zmq.EVENTS)) & _POLLIN)
+
+
+def read_monitor(monitor: zmq.Socket[bytes]) -> Iterator[tuple[int, int, str]]:
+    """Yield the events of a monitor socket: event, value (often a file descriptor), address.
+
+    pyzmq's own parser imports asyncio, which would take a sixth of a process's start-up time.
+    zmq_socket_monitor(3) describes the format.
+    """
+    while has_arrivals(monitor):
+        packed, address = monitor.recv_multipart(NO_WAIT)
+        event, value = struct.unpack("=Hi", packed)
+        yield event, value, address.decode()
 
 
 def link_socket(kind: int, heartbeat: Heartbeat) -> zmq.Socket[bytes]:

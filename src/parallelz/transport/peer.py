@@ -10,9 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Sequence
-from typing import Any, TypeVar, cast
-
-import zmq
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from parallelz.ids import SessionId
 from parallelz.protocol.buffers import Buffer, WireFrame
@@ -31,11 +29,13 @@ from parallelz.transport.link import LinkEnd
 from parallelz.transport.shared_memory import Leases
 from parallelz.transport.sockets import Waker, new_session_id, peer_info, process_secret
 from parallelz.transport.unix_client import UnixClient
-from parallelz.transport.zmq_client import ZmqClient
+
+if TYPE_CHECKING:
+    from parallelz.transport.zmq_client import ZmqClient
 
 M = TypeVar("M", bound=Message)
 
-POLLIN = int(zmq.POLLIN)  # the same as that of `select`
+POLLIN = 1  # of both ZeroMQ and `select`
 RECEIVE_COUNT_MAX = 256  # envelopes per `receive`, so that nothing else starves
 
 
@@ -80,6 +80,7 @@ class PeerLink(LinkEnd[M]):
         peer: PeerInfo | None = None,
         **of_engine: Any,  # noqa: ANN401 - as in `Hello`
     ) -> None:
+
         endpoint = endpoint_for(info)
         hello = Hello(
             PROTOCOL_VERSION,
@@ -99,11 +100,13 @@ class PeerLink(LinkEnd[M]):
             self.take_shared = leases.take
         # An engine could only wait for a frozen controller, so it does not wake up to check.
         heartbeat = None if role == "engine" else endpoint.heartbeat
-        self.line: UnixClient | ZmqClient = (
-            UnixClient(endpoint.unix_socket_path, link, heartbeat)
-            if endpoint.unix_socket_path
-            else ZmqClient(endpoint)
-        )
+        self.line: UnixClient | ZmqClient
+        if endpoint.unix_socket_path:
+            self.line = UnixClient(endpoint.unix_socket_path, link, heartbeat)
+        else:
+            from parallelz.transport import zmq_client  # a local cluster needs no ZeroMQ
+
+            self.line = zmq_client.ZmqClient(endpoint)
         self.greet()
         self.line.tick(self._clock(), self)
 
@@ -143,9 +146,10 @@ class PeerPoller:
     """Waits until any of several links, wakers and descriptors is ready."""
 
     def __init__(self, *sources: PeerLink[Any] | Waker | int) -> None:
+
         links = [source for source in sources if isinstance(source, PeerLink)]
-        self._dealers = [link.line for link in links if isinstance(link.line, ZmqClient)]
-        self._poller: Any = zmq.Poller() if self._dealers else new_poller()  # which is faster
+        self._dealers = [link.line for link in links if not isinstance(link.line, UnixClient)]
+        self._poller: Any = _zmq_poller() if self._dealers else new_poller()  # which is faster
         self._pollables: dict[PeerLink[Any], Sequence[object]] = dict.fromkeys(links, ())
         self._sources: dict[object, PeerLink[Any] | Waker | int] = {}
         for source in sources:
@@ -195,3 +199,9 @@ class PeerPoller:
         self._pollables[link] = link.line.pollables
         for pollable in link.line.pollables:
             self._add(pollable, link)
+
+
+def _zmq_poller() -> object:
+    import zmq
+
+    return zmq.Poller()

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Literal
 
 import msgspec
-import zmq
 from msgspec.structs import replace
 
 from parallelz import settings
@@ -114,6 +113,12 @@ def new_secrets(
     return replace(cluster, infos=infos)
 
 
+def _key_pair() -> tuple[bytes, bytes]:
+    import zmq  # a local cluster needs no keys
+
+    return zmq.curve_keypair()
+
+
 def _drawn(cluster_id: str, runtime_dir: Path, network: NetworkOptions) -> ClusterSecrets:
     """Return new tokens, keys and addresses, which say nothing about their host yet."""
     has_keys = bool(network.ip) or not HAS_UNIX_SOCKETS
@@ -123,10 +128,10 @@ def _drawn(cluster_id: str, runtime_dir: Path, network: NetworkOptions) -> Clust
         bind_urls = [listening(LOOPBACK, 0).url]
     if network.ip:
         bind_urls.append(listening(network.ip, network.port).url)
-    server_public, server_secret = zmq.curve_keypair() if has_keys else (b"", b"")
+    server_public, server_secret = _key_pair() if has_keys else (b"", b"")
     infos: dict[str, ConnectionInfo] = {}
     for role in ("client", "engine", "recorder"):
-        public, secret = zmq.curve_keypair() if has_keys else (b"", b"")
+        public, secret = _key_pair() if has_keys else (b"", b"")
         infos[role] = ConnectionInfo(
             cluster_id=cluster_id,
             role=role,

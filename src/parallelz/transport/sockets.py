@@ -7,13 +7,11 @@ import getpass
 import os
 import secrets
 import socket
-import struct
 import sys
 import threading
-from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import msgspec
-import zmq
 
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
 from parallelz.protocol.messages import PeerInfo
@@ -23,6 +21,9 @@ from parallelz.system.memory import physical_bytes, usable_memory_bytes
 from parallelz.system.privacy import user_tag
 from parallelz.system.shell_scripts import setup_failures
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
+
+if TYPE_CHECKING:
+    import zmq
 
 _contexts: dict[int, zmq.Context[zmq.Socket[bytes]]] = {}
 _context_locks: dict[int, threading.RLock] = {}  # by pid, too: a fork may copy a held lock
@@ -35,6 +36,8 @@ def context() -> zmq.Context[zmq.Socket[bytes]]:
 
     libzmq's threads do not survive a fork, so the parent's context is useless there.
     """
+    import zmq
+
     pid = os.getpid()
     if pid not in _contexts:
         _contexts[pid] = zmq.Context()
@@ -131,28 +134,6 @@ def peer_info() -> PeerInfo:
         mpi_rank=mpi_world.rank,
         mpi_size=mpi_world.size,
     )
-
-
-# Plain integers, because arithmetic with enum members is several times slower.
-NO_WAIT = int(zmq.NOBLOCK)
-_POLLIN = int(zmq.POLLIN)
-
-
-def has_arrivals(socket: zmq.Socket[bytes]) -> bool:
-    """Whether a message can be received at once. Cheaper than a failed `recv`."""
-    return bool(int(socket.getsockopt(zmq.EVENTS)) & _POLLIN)
-
-
-def read_monitor(monitor: zmq.Socket[bytes]) -> Iterator[tuple[int, int, str]]:
-    """Yield the events of a monitor socket: event, value (often a file descriptor), address.
-
-    pyzmq's own parser imports asyncio, which would take a sixth of a process's start-up time.
-    zmq_socket_monitor(3) describes the format.
-    """
-    while has_arrivals(monitor):
-        packed, address = monitor.recv_multipart(NO_WAIT)
-        event, value = struct.unpack("=Hi", packed)
-        yield event, value, address.decode()
 
 
 class Waker:

@@ -16,11 +16,17 @@ import time
 from collections import deque
 from collections.abc import Sequence
 
-from parallelz.protocol.buffers import Frame, Pieces, WireFrame, new_block, size_of
+from parallelz.protocol.buffers import (
+    PIECE_BYTES_MAX,
+    Frame,
+    Pieces,
+    WireFrame,
+    new_block,
+    size_of,
+)
 from parallelz.protocol.held import missing
 from parallelz.system.calls import PARTS_MAX
 from parallelz.system.sockets import NO_SIGPIPE, WRITABLE, new_poller, peer_of, send_parts
-from parallelz.transport.frames import PIECE_BYTES_MAX
 
 JOINED_BYTES_MAX = 32 * 1024  # copying a small message costs less than a list of its parts
 UNREAD_BYTES_MAX = 1024 * 1024  # that the system keeps until the other end reads; often less

@@ -19,9 +19,15 @@ import zmq
 from parallelz.protocol.buffers import Frame, WireFrame
 from parallelz.transport.addresses import needs_ipv6, urls_to_try
 from parallelz.transport.endpoint import Endpoint
-from parallelz.transport.frames import link_socket, receive_frames, send_frames
+from parallelz.transport.frames import (
+    NO_WAIT,
+    has_arrivals,
+    link_socket,
+    read_monitor,
+    receive_frames,
+    send_frames,
+)
 from parallelz.transport.link import LinkEnd
-from parallelz.transport.sockets import NO_WAIT, has_arrivals, read_monitor
 
 logger = logging.getLogger(__name__)
 

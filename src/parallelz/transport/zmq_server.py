@@ -20,9 +20,16 @@ from parallelz.errors import ClusterError
 from parallelz.protocol.buffers import Frame, WireFrame
 from parallelz.protocol.envelope import piece_count_of
 from parallelz.transport.addresses import needs_ipv6
-from parallelz.transport.frames import link_socket, receive_frames, send_frames
+from parallelz.transport.frames import (
+    NO_WAIT,
+    has_arrivals,
+    link_socket,
+    read_monitor,
+    receive_frames,
+    send_frames,
+)
 from parallelz.transport.security import ClusterSecrets
-from parallelz.transport.sockets import NO_WAIT, Waker, context, has_arrivals, read_monitor
+from parallelz.transport.sockets import Waker, context
 from parallelz.transport.strangers import CHECK_PERIOD_S, Strangers
 
 ZAP_DOMAIN = b"parallelz"

@@ -85,15 +85,6 @@ def cache_of(value: object) -> Cache | None:
     raise TypeError(f"cache must be True, False, a directory or a Cache, not {value!r:.80}")
 
 
-def refuse_cache(cache: Cache | None, what: str) -> None:
-    """Raise CannotCache if a view has a cache, because `what` would silently do without it."""
-    if cache is not None:
-        raise CannotCache(
-            f"cache applies to map, imap and apply, but not to {what}. Use"
-            " view.with_flags(cache=False) for it"
-        )
-
-
 AnyView = Any
 """A `View`, whose module imports this one."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, cast
@@ -17,11 +16,6 @@ Shell = Any
 
 FindClients = Callable[[], Sequence[Any]]
 """Returns the open clients of this process."""
-
-
-def is_interactive() -> bool:
-    """Return whether this process is a prompt or a notebook."""
-    return hasattr(sys, "ps1") or running_shell() is not None
 
 
 def activate(view: DirectView, suffix: str) -> None:

@@ -46,7 +46,6 @@ from parallelz.client.results.outcomes import (
     outcome_of,
 )
 from parallelz.client.results.output.display import GroupBy, show_outputs
-from parallelz.client.results.output.streaming import OutputStream
 from parallelz.client.results.slice_values import SliceValues, pick
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
@@ -98,6 +97,8 @@ ResultValue = Any
 
 if TYPE_CHECKING:  # `typing` has defaults since Python 3.13
     import typing_extensions
+
+    from parallelz.client.results.output.streaming import OutputStream
 
     R = typing_extensions.TypeVar("R", default=Any)
 else:
@@ -857,6 +858,8 @@ class AsyncResult(Future[R]):
         The output of several tasks has a line above it that names the stream and the engine. It
         appears a tenth of a second after the task has written it.
         """
+        from parallelz.client.results.output.streaming import OutputStream
+
         return OutputStream(
             self._places,
             self._connection.callbacks,

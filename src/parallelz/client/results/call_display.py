@@ -11,10 +11,9 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from parallelz.client.results.debugger import debug_stopped
-from parallelz.client.results.estimate import Estimate
 from parallelz.client.results.failure_table import Summary, failure_line
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_echo import LiveEcho
@@ -30,6 +29,9 @@ from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
 from parallelz.system import footer
 from parallelz.system.lending import lenders
+
+if TYPE_CHECKING:
+    from parallelz.client.results.estimate import Estimate
 
 SHORT_CALL_S = 0.01  # preparing a display would take a noticeable part of a shorter call
 PERIOD_S = 0.1
@@ -232,6 +234,8 @@ class _Progress:
 
     @contextlib.contextmanager
     def shown(self, states: Counter[str]) -> Iterator[None]:
+        from parallelz.client.results.estimate import Estimate
+
         tasks = self._tasks
         with contextlib.ExitStack() as stack:
             stack.enter_context(self._bar)

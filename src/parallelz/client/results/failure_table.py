@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from parallelz.client.results.html_table import html_table
 from parallelz.client.results.task_group import Numbered, Place
 from parallelz.client.wire.pending.submission import Answer
 from parallelz.protocol.messages import ErrorInfo
@@ -151,6 +150,8 @@ class Summary(NamedTuple):
 
     def html(self, kind: str, text: str, rows: Sequence[Mapping[str, object]]) -> str:
         """Return what notebooks show: a heading, a progress bar, and the `failure_rows`."""
+        from parallelz.client.results.html_table import html_table
+
         amounts = f'value="{self.done_count}" max="{max(self.total, 1)}"'
         colour = ' style="accent-color:#d32f2f"' if rows else ""
         return html_table(kind, text, rows, extra=f" <progress {amounts}{colour}></progress>")

@@ -30,7 +30,6 @@ from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
 from parallelz.serialize.payload import load, load_together, pickle_in
-from parallelz.serialize.stored.reading import own_classes
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -152,7 +151,10 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
     """Return the value of a task, or raise why it has none; see `outcome_of`."""
+
     if submission.is_stored:
+        from parallelz.serialize.stored.reading import own_classes
+
         with own_classes():
             return _value_of(ledger, submission, index, method)
     return _value_of(ledger, submission, index, method)

@@ -15,7 +15,6 @@ from typing import (
 
 from msgspec.structs import force_setattr, replace
 
-from parallelz.client.cache.calls import CachedCalls, refuse_cache
 from parallelz.client.maps.partition import (
     Columns,
     check_chunksize,
@@ -26,7 +25,6 @@ from parallelz.client.maps.partition import (
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, has_results
 from parallelz.client.results.task_group import places_of
-from parallelz.client.saved.saving import submit_saved
 from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
 from parallelz.client.views.dependencies import depends_on
 from parallelz.client.views.flags import (
@@ -39,8 +37,8 @@ from parallelz.client.views.flags import (
     checked_seconds,
     checked_seconds_or_none,
     checked_size_or_none,
+    refuse_cache,
 )
-from parallelz.client.views.graphs import Graph, order_of, predecessors_of
 from parallelz.client.views.submitting import (
     options_with,
     stream_indices,
@@ -69,6 +67,7 @@ from parallelz.system.gc_pause import collection_paused
 from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
 
 if TYPE_CHECKING:
+    from parallelz.client.views.graphs import Graph
     from parallelz.client.views.result_types import TypedView
 else:
     TypedView = View
@@ -150,8 +149,9 @@ class LoadBalancedView(TypedView):
         return replace(options, after=after, follow=follow)
 
     def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult:
+
         if self._cache is not None and not isinstance(function, Definition | Fixed):
-            return CachedCalls(self, function, call[0]).apply(call)
+            return self._cached_calls(function, call[0]).apply(call)
         options = self._options()
         if self._streams is not None and (streams := streams_for(self, function)):
             options, call = streams.recorded(options), streams.seeded_next(call)
@@ -193,6 +193,8 @@ class LoadBalancedView(TypedView):
         SerializationError
             If a job cannot be pickled. The message names the node.
         """
+        from parallelz.client.views.graphs import order_of, predecessors_of
+
         refuse_cache(self._cache, "submit_graph")
         results: dict[N, AsyncResult] = {}
         with collection_paused():
@@ -300,6 +302,8 @@ class LoadBalancedView(TypedView):
     def _map_saved(
         self, name: str, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
     ) -> AsyncMapResult:
+        from parallelz.client.saved.saving import submit_saved
+
         refuse_cache(self._cache, "a map with save_as")
         kind, sequences, options = self._seeded(kind, sequences)
         calls = calls_of(kind, sequences)

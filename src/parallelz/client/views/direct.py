@@ -9,7 +9,6 @@ from keyword import iskeyword
 from typing import SupportsIndex
 
 from parallelz.client import engines
-from parallelz.client.cache.calls import CachedCalls
 from parallelz.client.engines import Targets
 from parallelz.client.initializers import add_step
 from parallelz.client.maps.partition import (
@@ -26,7 +25,6 @@ from parallelz.client.results.joining import AsyncJoinedResult, check_dist, cut
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.suggestions import OF_VIEWS, explaining
-from parallelz.client.views.imports import recorded_imports
 from parallelz.client.views.submitting import (
     options_with,
     stream_indices,
@@ -74,6 +72,7 @@ class DirectView(View):
         return engines.check_present(self._connection, self._targets)
 
     def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult:
+
         if function is builtin_task("execute"):
             self._connection.engine_names.note_cell(str(call[1][0]))
         else:
@@ -84,7 +83,7 @@ class DirectView(View):
                     "a call on several engines is not cached, because each has its own result."
                     " Use map, a load-balanced view, or one engine, as in rc[0]"
                 )
-            return CachedCalls(self, function, call[0]).apply(call)
+            return self._cached_calls(function, call[0]).apply(call)
         engine_ids = self._engine_ids()
         if self._streams is not None and (streams := streams_for(self, function)):
             first = next(streams.calls)  # as in a balanced view; other engines get others
@@ -358,6 +357,8 @@ class DirectView(View):
         quiet
             Do not print the imports.
         """
+        from parallelz.client.views.imports import recorded_imports
+
         if not local:
             raise NotImplementedError(
                 "sync_imports imports here, too; for the engines alone:"

@@ -22,26 +22,16 @@ from typing import (
     overload,
 )
 
-from parallelz.client import engines, history, tasks
-from parallelz.client.cache.calls import CacheChoice, CachedCalls, cache_of, refuse_cache
+from parallelz.client import engines, tasks
 from parallelz.client.engines import Targets, is_all
-from parallelz.client.executors.executor import ViewExecutor
 from parallelz.client.initializers import for_pool
 from parallelz.client.maps.arguments import check_keywords, check_lengths, read_strictly
-from parallelz.client.maps.imap import (
-    Feed,
-    LazyMapIterator,
-    MaxOutstanding,
-    limit_of,
-    submitter_of,
-)
 from parallelz.client.maps.partition import (
     Columns,
     Sliceable,
     check_sequences,
     partition,
 )
-from parallelz.client.maps.reduction import reduced
 from parallelz.client.maps.seeds import Seed, Streams, streams_of
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joining import AsyncJoinedResult
@@ -53,7 +43,6 @@ from parallelz.client.results.map_results import (
 )
 from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S
-from parallelz.client.showing import view_html, view_text
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.flags import (
     CONDITIONS,
@@ -67,6 +56,7 @@ from parallelz.client.views.flags import (
     flags_set,
     lasting_options,
     refuse,
+    refuse_cache,
 )
 from parallelz.client.views.remote import (
     P,
@@ -98,13 +88,16 @@ from parallelz.serialize.lazy_input.undo_log import columns_as_read
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
-from parallelz.store.result_cache import Cache
 from parallelz.store.tags import TagValue
 from parallelz.system.text_files import read_text
 
 if TYPE_CHECKING:
     from parallelz.client.actors.handle import Actor
     from parallelz.client.actors.stream import Stream
+    from parallelz.client.cache.calls import CacheChoice, CachedCalls
+    from parallelz.client.executors.executor import ViewExecutor
+    from parallelz.client.maps.imap import LazyMapIterator, MaxOutstanding
+    from parallelz.store.result_cache import Cache
 
 __tracebackhide__ = is_parallelz_error
 
@@ -156,10 +149,14 @@ class View(ABC):
         self._block: bool = client.block
 
     def __repr__(self) -> str:
+        from parallelz.client.showing import view_text
+
         return view_text(type(self).__name__, self._targets, flags_set(self))
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the engines, and the options that were set."""
+        from parallelz.client.showing import view_html
+
         return view_html(type(self).__name__, self._connection, self._targets, flags_set(self))
 
     def __len__(self) -> int:
@@ -231,7 +228,14 @@ class View(ABC):
 
     @cache.setter
     def cache(self, value: CacheChoice | None) -> None:
+        from parallelz.client.cache.calls import cache_of
+
         self._cache = cache_of(value)
+
+    def _cached_calls(self, f: UserFunction, kind: int) -> CachedCalls:
+        from parallelz.client.cache.calls import CachedCalls
+
+        return CachedCalls(self, f, kind)
 
     def _is_blocking(self, block: bool | None) -> bool:  # noqa: FBT001
         return self.block if block is None else block
@@ -477,6 +481,7 @@ class View(ABC):
         keep
             Leave large results on other hosts until you get them. None: as in the view.
         """
+
         refuse("map_async", others)
         self._check_map("map", f, sequences, bound, strict, label, seed)
         if fail_fast and return_exceptions:
@@ -499,7 +504,7 @@ class View(ABC):
         if save_as is not None:
             return view._map_saved(save_as, f, kind, sequences, how)
         if view._cache is not None:
-            return CachedCalls(view, f, kind).map(sequences, **how)
+            return view._cached_calls(f, kind).map(sequences, **how)
         sequences = as_arguments(sequences)
         return view._map(f, kind, sequences, size, how)
 
@@ -548,6 +553,7 @@ class View(ABC):
         chunksize: SupportsIndex | None = None,
     ) -> AsyncJoinedResult:
         """Call `f` on parts of the sequences, usually one per engine, and join the results."""
+
         refuse_cache(self._cache, "a parallel function")
         length, size = len(sequences[0]), self._checked_chunksize(chunksize)
         count = min(len(self), length) if size is None else -(-length // size)
@@ -751,6 +757,8 @@ class View(ABC):
         label, tags, seed, cache, strict
             See `map_sync`.
         """
+        from parallelz.client.maps.imap import Feed, LazyMapIterator, limit_of, submitter_of
+
         refuse("imap", others)
         self._check_map("imap", f, sequences, bound, strict, label, seed)
         if strict:
@@ -762,7 +770,7 @@ class View(ABC):
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
             watched = [watching_variables(each, f) for each in sequences]
-            return CachedCalls(view, f, kind).imap(watched, limit, **how)
+            return view._cached_calls(f, kind).imap(watched, limit, **how)
         feed = Feed(
             self._connection.ledger,
             submitter_of(self._connection, f, view._submitter()),
@@ -828,6 +836,8 @@ class View(ABC):
         TypeError
             If there is neither an item nor an `initial`.
         """
+        from parallelz.client.maps.reduction import reduced
+
         refuse("reduce", others)
         refuse_cache(self._cache, "reduce")
         definition = named_definition("functools", "reduce")
@@ -863,6 +873,8 @@ class View(ABC):
 
         Each call is one task on one engine. The engines of a DirectView take turns.
         """
+        from parallelz.client.executors.executor import ViewExecutor
+
         refuse_cache(self._cache, "an executor")
         submit, several = self._submitter(), self.balanced
         return ViewExecutor(self._connection, submit, self, self._streams, may_group=several)
@@ -948,6 +960,8 @@ class View(ABC):
         jobs
             The tasks. ``"all"``: all finished tasks on the engines of this view.
         """
+        from parallelz.client import history
+
         if targets is None and isinstance(jobs, str) and jobs == history.ALL:
             targets = self._targets
         history.purge(self._connection, jobs, targets)

@@ -17,6 +17,7 @@ import weakref
 from _thread import start_new_thread
 from collections.abc import Callable
 from types import FrameType
+from typing import TYPE_CHECKING
 
 from parallelz.client.wire import pump as pump_module
 from parallelz.client.wire.callbacks import CallbackThread
@@ -29,7 +30,9 @@ from parallelz.system.signal_actions import FallbackHandler
 from parallelz.system.signal_delay import signal_delay
 from parallelz.transport.pool import Pool
 from parallelz.transport.sockets import term_unused_context
-from parallelz.transport.tunnel import Passage
+
+if TYPE_CHECKING:
+    from parallelz.transport.tunnel import Passage
 
 DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
 

@@ -18,7 +18,6 @@ from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.security import check_role, read_connection_file
 from parallelz.transport.task_cluster import client_file_of_task
-from parallelz.transport.tunnel import SSHServer, Tunnel
 
 _ADDRESS = re.compile(r"tcp://([^:/\s]+|\[[0-9a-fA-F:]+\]):\d{1,5}")
 FILE_CHECK_PERIOD_S = 0.02  # polling, because some file systems do not announce new files
@@ -43,6 +42,8 @@ def connect(
         If the controller does not answer or refuses this client, or the tunnel cannot be
         opened.
     """
+    from parallelz.transport.tunnel import SSHServer, Tunnel
+
     if not isinstance(connection_info, ConnectionInfo | str | os.PathLike | None):
         raise TypeError(
             f"Client needs the path of a connection file, not {connection_info!r:.80}."

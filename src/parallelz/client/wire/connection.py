@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, zip_longest
-from typing import Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import msgspec
 
@@ -95,8 +95,10 @@ from parallelz.transport.frames import allow_sending_at_exit
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.pool import PACKED_BYTES, Pool
 from parallelz.transport.sockets import new_client_id
-from parallelz.transport.tunnel import Passage
 from parallelz.warning_categories import ClusterWarning
+
+if TYPE_CHECKING:
+    from parallelz.transport.tunnel import Passage
 
 SPARE_SEGMENTS_COUNT = 48  # see `Connection._packed`
 SLOW_S = 20.0

@@ -14,7 +14,7 @@ import logging
 import os
 import signal
 import time
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_command
@@ -22,11 +22,13 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
 from parallelz.launch.launcher import LaunchedController, describe_code, describe_end
 from parallelz.launch.local.engines import LocalProcess
-from parallelz.launch.local.tombstone import Tombstone
 from parallelz.system.children import number_for_child, wait_for_pipe
 from parallelz.system.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import read_secrets
+
+if TYPE_CHECKING:
+    from parallelz.launch.local.tombstone import Tombstone
 
 logger = logging.getLogger(__name__)
 
@@ -138,6 +140,8 @@ class LocalController(LaunchedController, LocalProcess):
     # -- in the thread that waits ------------------------------------------------------------
 
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
+        from parallelz.launch.local.tombstone import Tombstone
+
         if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
             return False
         self._may_restart = self._restart_limit.allows_restart(time.monotonic())

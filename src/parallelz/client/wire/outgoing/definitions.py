@@ -27,7 +27,6 @@ from parallelz.protocol.messages import DefineFunction, TaskOptions
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.fingerprints.functions import digest_of_code
 from parallelz.serialize.functions.cache import DefinitionCache, name_of
 from parallelz.serialize.functions.definitions import Definition, with_classes
 from parallelz.serialize.functions.large_values import LargeValues
@@ -71,6 +70,8 @@ def distinct_name(function: Function) -> str:
     if isinstance(function, partial | dependent):
         return distinct_name(function.func)
     if isinstance(function, FunctionType) and function.__name__ == "<lambda>":
+        from parallelz.serialize.fingerprints.functions import digest_of_code
+
         return f"<lambda> {digest_of_code(function.__code__).hex()[:8]}"
     return function.name if isinstance(function, Definition) else name_of(function)
 

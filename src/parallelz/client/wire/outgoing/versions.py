@@ -13,11 +13,6 @@ from parallelz.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.fingerprints.environment import (
-    differs_from_ours,
-    distributions_behind,
-    our_version,
-)
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import Call
@@ -88,7 +83,14 @@ class PackageVersions:
             self._compare(new, self._others)
 
     def _compare(self, modules: list[str], listings: Iterable[str]) -> None:
+
         for listing in listings:
+            from parallelz.serialize.fingerprints.environment import (
+                differs_from_ours,
+                distributions_behind,
+                our_version,
+            )
+
             theirs, texts, user = versions_in(listing), [], ""
             for module in modules:
                 for package in filter(theirs.__contains__, distributions_behind(module)):
