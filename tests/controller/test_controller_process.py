@@ -6,8 +6,8 @@ from pathlib import Path
 
 from parallelz.controller.options import controller_parser
 from parallelz.controller.process import recorder_command
+from parallelz.options.history import HistoryOptions
 from parallelz.options.option import from_json
-from parallelz.store.choice import HistoryOptions
 from parallelz.transport.security import new_secrets
 
 

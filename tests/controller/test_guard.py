@@ -19,8 +19,8 @@ from helpers_processes import children_of
 from parallelz.controller.guard import secrets_for, take_place
 from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
+from parallelz.options.history import HistoryOptions
 from parallelz.options.option import to_json
-from parallelz.store.choice import HistoryOptions
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import ClusterSecrets, remove_runtime_dir

@@ -15,11 +15,11 @@ from parallelz.core.placement import (
     PlainRandom,
     Room,
     TwoBin,
-    UnknownScheme,
     Weighted,
     scheme_named,
 )
 from parallelz.ids import EngineId
+from parallelz.options.scheduler import SCHEME_NAMES, UnknownScheme
 
 ANY_RANK = 1000
 
@@ -113,3 +113,7 @@ def test_weighted_prefers_those_with_less_to_do() -> None:
 def test_an_unknown_scheme_is_refused_with_a_list_of_those_there_are() -> None:
     with pytest.raises(UnknownScheme, match="'fifo'; there are leastload, lru"):
         scheme_named("fifo")
+
+
+def test_the_options_know_every_scheme() -> None:
+    assert tuple(SCHEMES) == SCHEME_NAMES

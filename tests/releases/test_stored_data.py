@@ -22,7 +22,7 @@ from helpers_store import SIGNER, map_submission
 from parallelz import Cluster, ClusterError, NotRecorded
 from parallelz.cli.ipclusterz import main as ipclusterz
 from parallelz.launch import cluster_file
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.store.interface import Run
 from parallelz.store.query import KEYS
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader

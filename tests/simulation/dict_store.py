@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from parallelz.ids import Digest
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import EngineInfo
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
     CLUSTER_ENDED,
     CLUSTER_STOPPED,

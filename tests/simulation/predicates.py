@@ -9,8 +9,8 @@ from typing import assert_never
 
 import msgspec
 
+from parallelz.protocol.tags import TagValue, is_tag, name_of
 from parallelz.store.query import Compare, Condition, Every, Not, Some
-from parallelz.store.tags import TagValue, is_tag, name_of
 
 TaskRecord = Mapping[str, object]
 Predicate = Callable[[TaskRecord], bool]

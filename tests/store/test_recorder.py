@@ -21,6 +21,7 @@ from helpers_store import (
 from simulation.dict_store import DictStore
 
 from parallelz.ids import Digest
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import (
     AskHistory,
     Question,
@@ -29,7 +30,6 @@ from parallelz.protocol.messages import (
     StoreTrouble,
     TaskOptions,
 )
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import DamageError, RecordError, Run, Store, StoreError
 from parallelz.store.memory import MemoryStore
 from parallelz.store.record import FunctionRecord, Record, encode

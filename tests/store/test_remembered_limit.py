@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from helpers_store import RUN, end, submission
 
-from parallelz.store import choice
-from parallelz.store.choice import HistoryOptions
+from parallelz.options import history as choice
+from parallelz.options.history import HistoryOptions
 from parallelz.store.interface import Store
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite.store import SqliteStore

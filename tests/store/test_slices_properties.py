@@ -18,10 +18,10 @@ from simulation.dict_store import DictStore
 
 from parallelz.client.performance import past_run
 from parallelz.ids import NOWHERE, EngineId, TaskId, number_of
+from parallelz.options.history import NO_LIMITS, HistoryOptions
 from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
 from parallelz.protocol.slices import Pickles, RangeCalls, for_message
 from parallelz.store import interface, record
-from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.interface import Run
 from parallelz.store.query import KEYS
 from parallelz.store.record import Record

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from parallelz.ids import SessionId, TaskId, task_id_of
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import SubmitDirect, SubmitMap, SubmitTask, TaskOptions
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import CLUSTER_ENDED, CLUSTER_STOPPED, Run, Store
 from parallelz.store.query import KEYS
 from parallelz.store.record import (

@@ -19,6 +19,7 @@ from helpers_store import (
 )
 
 from parallelz.ids import EngineId, SessionId, task_id_of
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
@@ -27,7 +28,6 @@ from parallelz.protocol.messages import (
     TaskEnded,
     TaskOptions,
 )
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import PAGE_COUNT, Run, Store
 from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.record import (

@@ -18,9 +18,9 @@ from parallelz.errors import ClusterError, ParallelzError
 from parallelz.former_names import advice_on
 from parallelz.launch.config.sections import MisusedOption, keywords
 from parallelz.options.flags import add_flags, refusing
+from parallelz.options.history import POSTGRESQL, is_postgresql, to_store
 from parallelz.options.values import nearest
 from parallelz.protocol.safe_strings import printable
-from parallelz.store.choice import POSTGRESQL, is_postgresql, to_store
 from parallelz.system import streams
 from parallelz.system.own_process import quoted_for_user
 from parallelz.system.process_signals import HANG_UP, receive_signals

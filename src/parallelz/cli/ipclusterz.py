@@ -11,8 +11,8 @@ from typing import TypeAlias
 from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
 from parallelz.options.flags import add_flags, refusing
+from parallelz.options.history import to_store
 from parallelz.options.values import to_count, to_port, to_seconds
-from parallelz.store.choice import to_store
 
 Commands: TypeAlias = "argparse._SubParsersAction[common.Parser]"
 

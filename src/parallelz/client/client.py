@@ -55,11 +55,11 @@ from parallelz.ids import TaskId, task_id_of
 from parallelz.options.values import suggesting
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import DrainEngines, InterruptEngines
+from parallelz.protocol.tags import TagValue
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.uploads import Upload, upload_of
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.store.tags import TagValue
 
 if TYPE_CHECKING:
     from parallelz.client import state

@@ -8,11 +8,11 @@ from typing import Annotated
 
 import msgspec
 
-from parallelz.core.placement import SchedulerOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.options.option import Option, as_arguments, as_flags
+from parallelz.options.scheduler import SchedulerOptions
 from parallelz.options.values import to_count, to_grace, to_seconds
 from parallelz.protocol.connection import Heartbeat
-from parallelz.store.choice import HistoryOptions
 from parallelz.system.commands import module_command
 from parallelz.transport.addresses import NetworkOptions
 

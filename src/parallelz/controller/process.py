@@ -24,12 +24,13 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.memory import reuse_memory
 from parallelz.controller.options import ControllerOptions, controller_parser
-from parallelz.core.placement import Room, UnknownScheme, scheme_named
+from parallelz.core.placement import Room, scheme_named
 from parallelz.core.scheduler import Scheduler
 from parallelz.errors import ClusterError
+from parallelz.options.history import HistoryOptions, to_store
 from parallelz.options.option import as_arguments, from_json
+from parallelz.options.scheduler import UnknownScheme
 from parallelz.store.argument_files import ArgumentFiles
-from parallelz.store.choice import HistoryOptions, to_store
 from parallelz.system import children
 from parallelz.system.commands import module_command
 from parallelz.system.descriptors import allow_open_files

@@ -21,12 +21,12 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.controller.history.keys import history_keys, home_host
+from parallelz.options.history import HistoryOptions, conninfo_of, is_postgresql
 from parallelz.options.option import from_json
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import AskHistory, Goodbye, Message, Refused, StoreRecords
 from parallelz.protocol.roles import ToRecorder
-from parallelz.store.choice import HistoryOptions, conninfo_of, is_postgresql
 from parallelz.store.interface import Run, Store
 from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder

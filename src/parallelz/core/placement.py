@@ -10,14 +10,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from bisect import bisect_left, insort
 from collections.abc import Callable
-from typing import Annotated, Protocol
+from typing import Protocol
 
-import msgspec
-
-from parallelz.errors import ClusterError
 from parallelz.ids import EngineId
-from parallelz.options.option import Option
-from parallelz.options.values import nearest, to_count_or_0
+from parallelz.options.scheduler import to_built_in_scheme
 
 Draw = Callable[[int], int]
 """Returns a number below its argument: ``random.randrange``, or a reproducible substitute."""
@@ -192,58 +188,6 @@ SCHEMES: dict[str, type[Room]] = {
 }
 
 
-class UnknownScheme(ClusterError):
-    """There is no scheme with this name."""
-
-
 def scheme_named(name: str) -> type[Room]:
-    """Return the class of a scheme.
-
-    Raises
-    ------
-    UnknownScheme
-        If there is no scheme with that name.
-    """
-    if name not in SCHEMES:
-        raise UnknownScheme(f"there is no scheme {name!r}; {nearest(str(name), SCHEMES)}")
-    return SCHEMES[name]
-
-
-def to_scheme(name: str) -> str:
-    """Return the name of a scheme unchanged, if it can exist.
-
-    Only the controller can import a user's own class, named ``module:Class``.
-
-    Raises
-    ------
-    UnknownScheme
-        If no built-in scheme has this name.
-    """
-    if not isinstance(name, str) or ":" not in name:
-        scheme_named(name)
-    return name
-
-
-class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How the controller distributes load-balanced tasks."""
-
-    scheme: Annotated[
-        str,
-        Option(
-            f"how to choose the engine for a load-balanced task: {', '.join(SCHEMES)}, or"
-            " module:Class for a class of your own",
-            to_scheme,
-            keyword="scheme",
-            metavar="NAME",
-        ),
-    ] = "leastload"
-    hwm: Annotated[
-        int | None,
-        Option(
-            "how many tasks an engine may hold at a time; 0 means any number",
-            to_count_or_0,
-            default_means="enough to keep it busy while more tasks are on their way",
-            keyword="hwm",
-            metavar="N",
-        ),
-    ] = None
+    """Return the class of a built-in scheme; UnknownScheme if there is none with that name."""
+    return SCHEMES[to_built_in_scheme(name)]

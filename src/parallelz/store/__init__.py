@@ -1,7 +1,7 @@
 """The history of a cluster: records, the databases that store them, and queries.
 
 Read `recorder` first. It receives each `record` and `query`, and works on a `Store`
-(`interface`): `memory`, `sqlite` or `postgres`. `choice` says which one a name or URL means.
+(`interface`): `memory`, `sqlite` or `postgres`. `options.history` says which one a name means.
 
 `result_cache` is separate from the history: clients keep the results of ``cache=True`` there.
 """

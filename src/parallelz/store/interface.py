@@ -13,10 +13,10 @@ import msgspec
 from parallelz.errors import ParallelzError
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.moved_modules import PICKLE_VERSION
+from parallelz.options.history import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import EngineInfo
 from parallelz.store import shared_values
-from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.pruning import Pruning
 from parallelz.store.query import USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record

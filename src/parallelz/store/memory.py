@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Sequence
 from pathlib import Path
 
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.store.interface import Journaled
 from parallelz.store.record import Record
 from parallelz.store.rows import PENDING

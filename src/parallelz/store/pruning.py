@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.store.rows import INT_MAX, PENDING, Row
 from parallelz.store.tables import Tables
 

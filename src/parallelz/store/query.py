@@ -22,7 +22,7 @@ from typing import NamedTuple, TypeGuard
 from parallelz.errors import ParallelzError
 from parallelz.options.values import nearest
 from parallelz.protocol.states import statuses_in
-from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of
+from parallelz.protocol.tags import is_name, is_plain, is_tag, is_value, name_of
 
 DEPTH_MAX = 30
 COMPARISONS_COUNT_MAX = 300

@@ -41,6 +41,7 @@ import msgspec
 
 from parallelz.errors import SerializationError
 from parallelz.moved_modules import PICKLE_VERSION
+from parallelz.options.history import NO_LIMITS, HistoryOptions
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import (
@@ -52,7 +53,6 @@ from parallelz.protocol.messages import (
     StoreTrouble,
 )
 from parallelz.store import record
-from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
     FOLDED_BYTES_MAX,

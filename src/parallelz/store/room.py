@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from parallelz.store.choice import DEFAULT_BYTES_MAX
+from parallelz.options.history import DEFAULT_BYTES_MAX
 
 _MIB = 1024 * 1024
 

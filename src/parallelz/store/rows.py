@@ -20,6 +20,7 @@ from parallelz.ids import TaskId, session_of, task_id_of
 from parallelz.protocol.first_errors import first_error_in
 from parallelz.protocol.messages import ErrorInfo, SubmitMap, SubmitTask, TaskOptions
 from parallelz.protocol.slices import times_at
+from parallelz.protocol.tags import packed
 from parallelz.store.record import (
     AbsenceRecord,
     BatchEndRecord,
@@ -29,7 +30,6 @@ from parallelz.store.record import (
     Record,
     SubmissionRecord,
 )
-from parallelz.store.tags import packed
 
 SUBMISSION_COLUMNS = (
     "msg_id",

@@ -22,9 +22,9 @@ from parallelz.launch.batch.controller import (
 from parallelz.launch.batch.controller_job import OwnerFile
 from parallelz.launch.batch.slurm import SlurmController
 from parallelz.launch.launcher import Place
+from parallelz.options.history import HistoryOptions
 from parallelz.options.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.store.choice import HistoryOptions
 from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.security import new_secrets
 

@@ -12,7 +12,6 @@ import pytest
 
 from parallelz.client.client import Client
 from parallelz.cluster import Cluster
-from parallelz.core.placement import SchedulerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.config import loading
@@ -33,8 +32,9 @@ from parallelz.launch.config.sections import (
     sections_of,
 )
 from parallelz.launch.launcher import engine_launcher, launcher_sections
+from parallelz.options.history import HistoryOptions
 from parallelz.options.option import options_of
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.scheduler import SchedulerOptions
 from parallelz.transport.addresses import NetworkOptions
 
 

@@ -20,7 +20,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Launcher, Place, engines_command
 from parallelz.launch.local.controller import LocalController
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.system import calls
 from parallelz.system.pids import is_alive, process_started
 from parallelz.system.process_signals import SIGKILL

@@ -17,7 +17,7 @@ from helpers_processes import words_of
 
 from parallelz import Client, Cluster, RemoteError
 from parallelz.errors import NotRecorded
-from parallelz.store.choice import DATABASE_VARIABLE
+from parallelz.options.history import DATABASE_VARIABLE
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.service]
 

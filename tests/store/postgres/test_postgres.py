@@ -31,6 +31,7 @@ from helpers_store import (
 )
 
 from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import (
     AskHistory,
     ErrorInfo,
@@ -41,7 +42,6 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 from parallelz.store import recorder
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import RecordError, Run, StoreError
 from parallelz.store.query import parse
 from parallelz.store.record import EndRecord, Record, SubmissionRecord, encode

@@ -11,10 +11,10 @@ import pytest
 from helpers_store import ME, RUN, F, tid
 
 from parallelz.errors import SerializationError
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import AskHistory, BatchEnded, Reply, StoreRecords, SubmitMap
 from parallelz.protocol.slices import Pickles
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import DamageError, Run, StoreError
 from parallelz.store.record import AbsenceRecord, BatchEndRecord, SubmissionRecord, encode
 from parallelz.store.recorder import CULL_PERIOD_S, Recorder

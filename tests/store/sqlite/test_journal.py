@@ -18,6 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from simulation.dict_store import DictStore
 
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import (
     AskHistory,
     BatchEnded,
@@ -27,7 +28,6 @@ from parallelz.protocol.messages import (
     SubmitMap,
 )
 from parallelz.protocol.slices import Pickles
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, FOLDED_BYTES_MAX, QUIET_S
 from parallelz.store.interface import Journaled, RecordError, Run
 from parallelz.store.record import (

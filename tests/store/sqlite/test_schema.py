@@ -20,8 +20,8 @@ from helpers_store import (
     whole,
 )
 
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.messages import BatchEnded, TaskOptions
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import BatchEndRecord, encode

@@ -10,8 +10,8 @@ from helpers_store import ME, F, end, submission, tid, whole
 from helpers_systems import is_private
 
 from parallelz.ids import Digest
+from parallelz.options.history import HistoryOptions
 from parallelz.store import tables
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import AbsenceRecord, FunctionRecord

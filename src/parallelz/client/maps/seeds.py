@@ -16,8 +16,8 @@ import msgspec
 from parallelz.options.values import integer_of
 from parallelz.protocol.messages import SEED_TAG, TaskOptions
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.protocol.tags import TAG_LENGTH_MAX, TagValue, is_value
 from parallelz.serialize.payload import SEEDED, Call
-from parallelz.store.tags import TAG_LENGTH_MAX, TagValue, is_value
 
 Seed = SupportsIndex | Sequence[SupportsIndex]
 

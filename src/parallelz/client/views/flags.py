@@ -24,7 +24,7 @@ from parallelz.errors import CannotCache, ClusterError
 from parallelz.options.values import check_labels, integer_of, nearest, to_size
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.safe_strings import brief_repr, plain
-from parallelz.store.tags import (
+from parallelz.protocol.tags import (
     COUNT_MAX,
     INT_MAX,
     TAG_LENGTH_MAX,

@@ -17,7 +17,7 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import UserFunction
-from parallelz.store.tags import TagValue
+from parallelz.protocol.tags import TagValue
 
 R = TypeVar("R")
 

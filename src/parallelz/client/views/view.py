@@ -83,12 +83,12 @@ from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.lint.linter import watching_variables
 from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.tags import TagValue
 from parallelz.serialize.functions.definitions import builtin_task, named_definition
 from parallelz.serialize.lazy_input.undo_log import columns_as_read
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
-from parallelz.store.tags import TagValue
 from parallelz.system.text_files import read_text
 
 if TYPE_CHECKING:

@@ -26,8 +26,8 @@ from parallelz.launch.batch.job import BatchControllerOptions, request_of, scrip
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.system import BatchSystem, Job
 from parallelz.launch.launcher import LaunchedController
+from parallelz.options.history import is_postgresql
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.store.choice import is_postgresql
 from parallelz.system.process_signals import SIGKILL
 from parallelz.transport.addresses import LOOPBACKS, Listening
 from parallelz.transport.security import read_connection_file

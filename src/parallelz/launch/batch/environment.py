@@ -18,7 +18,7 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.store.choice import DATABASE_VARIABLE
+from parallelz.options.history import DATABASE_VARIABLE
 from parallelz.transport import security
 
 PUBLIC_VARIABLES = (

@@ -8,10 +8,10 @@ separately.
 from __future__ import annotations
 
 import builtins
+import secrets
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
-from uuid import uuid4
 
 SENTINELS = frozenset([object, getattr(builtins, "sentinel", object)])
 """Their types. Python 3.15 has added the second one."""
@@ -49,7 +49,7 @@ def _named_sentinel(key: str, module: str, name: str, text: str) -> object:
 
 def name_of(unique: object) -> str:
     """Return the name that an object has in all processes."""
-    return _keep(_names.get(id(unique)) or uuid4().hex, unique)
+    return _keep(_names.get(id(unique)) or secrets.token_hex(16), unique)
 
 
 def known_as(name: str, make: Callable[[], Any]) -> Any:  # noqa: ANN401 - what it makes

@@ -13,8 +13,8 @@ import re
 from collections.abc import Iterator
 from decimal import Decimal
 
+from parallelz.protocol.tags import is_tag, name_of
 from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Every, Kind, Not, column
-from parallelz.store.tags import is_tag, name_of
 
 _TAGS = "convert_from(tags, 'UTF8')::jsonb"
 _ARRAYS = {Kind.TEXT: "text[]", Kind.NUMBER: "numeric[]", Kind.TIME: "float8[]"}

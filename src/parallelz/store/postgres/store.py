@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 import psycopg
 
 from parallelz.ids import Digest, digest_of
-from parallelz.store.choice import HistoryOptions
+from parallelz.options.history import HistoryOptions
 from parallelz.store.interface import RecordError, Run, Store, StoreError
 from parallelz.store.postgres.connection import Connection, NoAnswer, connect, told
 from parallelz.store.postgres.schema import allow_slices

@@ -24,11 +24,11 @@ from pathlib import Path
 
 import msgspec
 
+from parallelz.options.history import HistoryOptions
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import TaskOptions
 from parallelz.store import record, shared_values
-from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
     DamageError,
     Journaled,

@@ -13,6 +13,7 @@ from typing import Any
 
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId
+from parallelz.protocol.tags import is_tag, name_of
 from parallelz.store.interface import ITEM_KEYS
 from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Kind, column
 from parallelz.store.record import ROW_PAYLOAD_BYTES_MAX, FiledItem
@@ -29,7 +30,6 @@ from parallelz.store.rows import (
 )
 from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, Part
 from parallelz.store.tables import Tables
-from parallelz.store.tags import is_tag, name_of
 
 logger = logging.getLogger(__name__)
 

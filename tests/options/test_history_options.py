@@ -11,7 +11,7 @@ import pytest
 from helpers_postgres import needs_psycopg
 
 from parallelz.errors import ClusterError
-from parallelz.store.choice import DATABASE_VARIABLE, conninfo_of, to_store
+from parallelz.options.history import DATABASE_VARIABLE, conninfo_of, to_store
 
 SECRET = "tiger"
 

@@ -1,0 +1,62 @@
+"""Options of the scheduler; `core.placement` has the schemes themselves."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from parallelz.errors import ClusterError
+from parallelz.options.option import Option
+from parallelz.options.values import nearest, to_count_or_0
+
+SCHEME_NAMES = ("leastload", "lru", "plainrandom", "twobin", "weighted", "pure")
+
+
+class UnknownScheme(ClusterError):
+    """There is no scheme with this name."""
+
+
+def to_built_in_scheme(name: str) -> str:
+    """Return the name of a built-in scheme unchanged, or raise UnknownScheme."""
+    if name not in SCHEME_NAMES:
+        raise UnknownScheme(f"there is no scheme {name!r}; {nearest(str(name), SCHEME_NAMES)}")
+    return name
+
+
+def to_scheme(name: str) -> str:
+    """Return the name of a scheme unchanged, if it can exist.
+
+    Only the controller can import a user's own class, named ``module:Class``.
+
+    Raises
+    ------
+    UnknownScheme
+        If no built-in scheme has this name.
+    """
+    return name if isinstance(name, str) and ":" in name else to_built_in_scheme(name)
+
+
+class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How the controller distributes load-balanced tasks."""
+
+    scheme: Annotated[
+        str,
+        Option(
+            f"how to choose the engine for a load-balanced task: {', '.join(SCHEME_NAMES)}, or"
+            " module:Class for a class of your own",
+            to_scheme,
+            keyword="scheme",
+            metavar="NAME",
+        ),
+    ] = "leastload"
+    hwm: Annotated[
+        int | None,
+        Option(
+            "how many tasks an engine may hold at a time; 0 means any number",
+            to_count_or_0,
+            default_means="enough to keep it busy while more tasks are on their way",
+            keyword="hwm",
+            metavar="N",
+        ),
+    ] = None
