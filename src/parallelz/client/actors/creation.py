@@ -11,7 +11,7 @@ from parallelz.client.actors.calls import Address, Caller, Function
 from parallelz.client.actors.handle import Actor
 from parallelz.client.actors.lifetime import OwnActors, own_actors
 from parallelz.client.actors.stream import Stream
-from parallelz.client.cache.calls import refuse_cache
+from parallelz.client.maps.arguments import refuse_cache
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.connection import Connection
@@ -23,7 +23,6 @@ from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import AskQueues, TaskOptions
 from parallelz.protocol.safe_strings import brief_repr, printable
 from parallelz.serialize.functions.cache import name_of
-from parallelz.store.result_cache import Cache
 from parallelz.system.lending import refuse_in_method
 
 __tracebackhide__ = is_parallelz_error
@@ -36,7 +35,7 @@ class CreatingView(Protocol):
 
     _connection: Connection
     _streams: Streams | None
-    _cache: Cache | None
+    _cache: Any
     _targets: int | str | Sequence[int] | None
 
     def _options(self) -> TaskOptions | None: ...

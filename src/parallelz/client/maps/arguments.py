@@ -1,4 +1,4 @@
-"""Keeps a map from silently dropping items, or a keyword that was meant for its function."""
+"""Keeps a map from silently dropping items, an option, or a keyword for its function."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from parallelz.client.results.joining import kind_of
+from parallelz.errors import CannotCache
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
@@ -76,3 +77,12 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
                 f" functools.partial(f, {name}=...)",
                 UsageWarning,
             )
+
+
+def refuse_cache(cache: object, what: str) -> None:
+    """Raise CannotCache if a view has a cache, because `what` would silently do without it."""
+    if cache is not None:
+        raise CannotCache(
+            f"cache applies to map, imap and apply, but not to {what}. Use"
+            " view.with_flags(cache=False) for it"
+        )

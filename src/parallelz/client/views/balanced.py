@@ -15,6 +15,7 @@ from typing import (
 
 from msgspec.structs import force_setattr, replace
 
+from parallelz.client.maps.arguments import refuse_cache
 from parallelz.client.maps.partition import (
     Columns,
     check_chunksize,
@@ -37,7 +38,6 @@ from parallelz.client.views.flags import (
     checked_seconds,
     checked_seconds_or_none,
     checked_size_or_none,
-    refuse_cache,
 )
 from parallelz.client.views.submitting import (
     options_with,

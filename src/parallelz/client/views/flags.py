@@ -20,7 +20,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast, overload
 
-from parallelz.errors import CannotCache, ClusterError
+from parallelz.errors import ClusterError
 from parallelz.options.values import check_labels, integer_of, nearest, to_size
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.safe_strings import brief_repr, plain
@@ -267,15 +267,6 @@ def refuse(method: str, keywords: Iterable[str]) -> None:
         raise TypeError(
             f"{method}() got an unexpected keyword argument {name!r}."
             f" {_ADVICE.get(name, '')}{instead}"
-        )
-
-
-def refuse_cache(cache: object, what: str) -> None:
-    """Raise CannotCache if a view has a cache, because `what` would silently do without it."""
-    if cache is not None:
-        raise CannotCache(
-            f"cache applies to map, imap and apply, but not to {what}. Use"
-            " view.with_flags(cache=False) for it"
         )
 
 

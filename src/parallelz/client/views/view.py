@@ -25,7 +25,12 @@ from typing import (
 from parallelz.client import engines, tasks
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.initializers import for_pool
-from parallelz.client.maps.arguments import check_keywords, check_lengths, read_strictly
+from parallelz.client.maps.arguments import (
+    check_keywords,
+    check_lengths,
+    read_strictly,
+    refuse_cache,
+)
 from parallelz.client.maps.partition import (
     Columns,
     Sliceable,
@@ -56,7 +61,6 @@ from parallelz.client.views.flags import (
     flags_set,
     lasting_options,
     refuse,
-    refuse_cache,
 )
 from parallelz.client.views.remote import (
     P,
