@@ -129,7 +129,8 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
         if not connection.wait(is_stored, HISTORY_TIMEOUT_S):
             warn_user(
                 f"the history may lack the latest tasks, because writing it took more than"
-                f" {HISTORY_TIMEOUT_S:g} s; check the disk or the database",
+                f" {HISTORY_TIMEOUT_S:g} s; check the load of the computer, the disk"
+                " or the database",
                 DataLossWarning,
             )
 

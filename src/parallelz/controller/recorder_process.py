@@ -2,7 +2,7 @@
 
 It reads its connection info from standard input, because that contains a secret. It
 acknowledges records when they are in the database. So the controller keeps the others for the
-next recorder.
+next recorder. If it fails, it prints its error to standard output, for the controller to show.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import gc
 import logging
+import os
 import signal
 import socket
 import sys
@@ -20,7 +21,6 @@ from functools import partial
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.controller.history.keys import history_keys, home_host
 from parallelz.options.history import HistoryOptions, conninfo_of, is_postgresql
 from parallelz.options.option import from_json
 from parallelz.protocol.buffers import Buffer
@@ -28,9 +28,7 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import AskHistory, Goodbye, Message, Refused, StoreRecords
 from parallelz.protocol.roles import ToRecorder
 from parallelz.store.interface import Run, Store
-from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder
-from parallelz.store.sqlite.store import SqliteStore
 from parallelz.system.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
 from parallelz.system.own_process import lower_priority
 from parallelz.system.parenthood import die_with_parent, is_parent
@@ -43,6 +41,7 @@ logger = logging.getLogger(__name__)
 GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
 NICENESS = 5  # a third of the usual CPU weight; a lower one would slow down queries
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
+ERROR_LENGTH_MAX = 500  # so that it fits into the pipe, which is read only afterwards
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -70,9 +69,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         treat_stderr_as_log()
     info = ConnectionInfo.decode(sys.stdin.buffer.read())
     options = from_json(args.options, HistoryOptions)
-    # Hosts that share a database may have directories with equal names.
-    host = home_host(args.path.parent) if is_postgresql(options.store) else socket.gethostname()
-    run = Run(args.run, f"{host}:{args.cluster}")
+    run = Run(args.run, f"{_host_name(options.store, args.path)}:{args.cluster}")
     recorder = Recorder(
         _store_opener(options.store, args.path),
         run,
@@ -141,9 +138,19 @@ def _receive(link: PeerLink[Message]) -> tuple[list[Message], list[Buffer]]:
     return [message for message, _ in items], [frame for _, own in items for frame in own]
 
 
+def _host_name(kind: str, path: Path) -> str:
+    """Return a name for this host; those that share a database may have equal directories."""
+    if not is_postgresql(kind):
+        return socket.gethostname()
+    from parallelz.controller.history.keys import home_host
+
+    return home_host(path.parent)
+
+
 def _store_opener(kind: str, path: Path) -> Callable[[], Store]:
+    """Import only the chosen store, because a short script waits for the recorder to start."""
     if is_postgresql(kind):
-        # Not at the top: psycopg is slow to import, seldom needed and may be missing.
+        from parallelz.controller.history.keys import history_keys
         from parallelz.store.postgres.signing import Signer
         from parallelz.store.postgres.store import PostgresStore
 
@@ -151,8 +158,27 @@ def _store_opener(kind: str, path: Path) -> Callable[[], Store]:
         return lambda: PostgresStore(
             conninfo_of(kind), Signer(history_keys(path.parent), flags)
         )
-    return MemoryStore if kind == "memory" else lambda: SqliteStore(path)
+    if kind == "memory":
+        from parallelz.store.memory import MemoryStore
+
+        return MemoryStore
+    from parallelz.store.sqlite.store import SqliteStore
+
+    return lambda: SqliteStore(path)
+
+
+def _main_and_exit() -> None:
+    try:
+        status = main()
+    except Exception as error:
+        logger.exception("! the recorder failed")
+        text = " ".join(f"{type(error).__name__}: {error}".split())[:ERROR_LENGTH_MAX]
+        with contextlib.suppress(OSError):  # the controller is gone
+            os.write(1, text.encode(errors="replace"))
+        status = 1
+    logging.shutdown()
+    os._exit(status)  # everything is closed, and a stop would wait for Python's clean-up
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    _main_and_exit()

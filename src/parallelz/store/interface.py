@@ -19,7 +19,7 @@ from parallelz.protocol.messages import EngineInfo
 from parallelz.store import shared_values
 from parallelz.store.pruning import Pruning
 from parallelz.store.query import USUAL_KEYS, Condition, QueryError, check_keys, parse
-from parallelz.store.record import Record
+from parallelz.store.record import TASK_BYTES, Record
 from parallelz.store.restored import (
     PAGE_BYTES_MAX,
     Ends,
@@ -28,7 +28,7 @@ from parallelz.store.restored import (
     frames_in,
     task_from,
 )
-from parallelz.store.rows import ENDED_KEYS, INT_MAX, PENDING, RESTORED_KEYS, TASK_BYTES
+from parallelz.store.rows import ENDED_KEYS, INT_MAX, PENDING, RESTORED_KEYS
 from parallelz.store.slices import restored_slice, write
 from parallelz.store.tables import Tables, listed
 
@@ -36,11 +36,6 @@ USUAL_ORDER = ("submitted",)
 LIMIT_MAX = 2**31 - 1
 ENDS_COUNT_MAX = 1000  # in one answer, because the size of printed output is not counted
 PAGE_COUNT = 10_000  # about so many tasks are searched for one page
-DEFINITIONS_BYTES_MAX = 64 * 1024 * 1024
-"""How many bytes of the latest definitions the controller does not record again.
-
-Stores keep twice as much, because they may delete only older definitions that no task uses.
-"""
 
 CLUSTER_ENDED = "the cluster ended before the task"
 CLUSTER_STOPPED = "the cluster was stopped before the task had ended"

@@ -61,6 +61,12 @@ those records in `sqlite.store`. The stored files in tests/releases notice such 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
 ROW_PAYLOAD_BYTES_MAX = 8 * 1024
 """Larger arguments and results are not stored in a slice, nor in a task's row in SQLite."""
+DEFINITIONS_BYTES_MAX = 64 * 1024 * 1024
+"""How many bytes of the latest definitions the controller does not record again.
+
+Stores keep twice as much, because they may delete only older definitions that no task uses.
+"""
+TASK_BYTES = 200  # approximate size of a task without its payload when it is sent
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):

@@ -104,8 +104,6 @@ RESTORED_KEYS = (
 
 INT_MAX = 2**63 - 1  # largest integer in a database
 
-TASK_BYTES = 200  # approximate size of a task without its payload when it is sent
-
 Row = tuple[Any, ...]
 
 _UNMARKED: Row = ("", None, None, None, None)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from parallelz.controller.history import recording as recording_module
@@ -25,6 +28,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.store.record import RECORD_BYTES_MAX
+from parallelz.system.restart_limit import RESTARTS_MAX, WINDOW_S
 
 
 class Running:
@@ -110,6 +114,36 @@ def test_a_recorder_that_cannot_be_started_is_started_later() -> None:
         recording.check_timers(now_s)
     assert tried == [10.0, 20.0, 30.0]
     assert recording.is_ours(Running.pid)
+
+
+def test_a_recorder_that_keeps_failing_is_given_up_with_its_error() -> None:
+    started: list[subprocess.Popen[bytes]] = []
+    now_s = 0.0
+
+    def start() -> subprocess.Popen[bytes]:
+        code = "print('chatter'); print('ImportError: no sqlite', end='')"
+        command = [sys.executable, "-I", "-S", "-c", code]
+        started.append(subprocess.Popen(command, stdout=subprocess.PIPE))
+        started[-1].wait()
+        return started[-1]
+
+    recording = Recording(start, clock=lambda: now_s)
+    client = Session(SessionId("c"), "client", UNKNOWN_PEER, "")
+    recording.function_defined(Digest(b"f"), "f", b"", ())
+    assert client.bulk.receiver.accept(1)
+    recording.when_safe(client.bulk, 1)
+    errors = []
+    for step in range(2 * RESTARTS_MAX):
+        now_s = step / 2
+        recording.inquire("runs", {}, lambda reply, *_: errors.append(reply.error.evalue))
+        recording.check_timers(now_s)
+    assert (len(started), client.bulk.receiver.settled) == (1 + RESTARTS_MAX, 1)
+    assert errors == [recording.trouble] * 2 * RESTARTS_MAX
+    (notice,) = recording.notices
+    assert "fails: ImportError: no sqlite. It was restarted" in notice
+    recording.check_timers(WINDOW_S)
+    assert (len(started), recording.trouble) == (2 + RESTARTS_MAX, "")
+    recording.finish(lambda: None)
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,9 @@
 
 Records are collected for `RECORD_PERIOD_S` and leave in one envelope. The controller
 acknowledges an envelope of a client or engine when its records are stored. Until then the
-sender keeps the envelope, so that the death of any one process loses nothing. The recorder is
-started with the first record, to keep the start of the cluster fast, and is started again if it
-dies.
+sender keeps the envelope, so that the death of any one process loses nothing. A recorder that
+dies is started again, as often as a `RestartLimit` allows. Otherwise it counts as a database
+that fails.
 
 If recording fails for `unrecorded_s`, envelopes are acknowledged anyway, because clients and
 engines would otherwise run out of memory. Tasks continue, and only the history is at risk. A
@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 import math
+import subprocess
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
@@ -47,6 +48,7 @@ from parallelz.protocol.messages import (
     AskHistory,
     BatchEnded,
     EngineInfo,
+    ErrorInfo,
     Goodbye,
     Message,
     Question,
@@ -62,10 +64,15 @@ from parallelz.protocol.slices import inline_bytes
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 from parallelz.store import record
 from parallelz.store.argument_files import ArgumentFiles
-from parallelz.store.interface import DEFINITIONS_BYTES_MAX
-from parallelz.store.record import RecordItem, Unencoded, message_for
-from parallelz.store.rows import TASK_BYTES
+from parallelz.store.record import (
+    DEFINITIONS_BYTES_MAX,
+    TASK_BYTES,
+    RecordItem,
+    Unencoded,
+    message_for,
+)
 from parallelz.system.clocks import awake_s
+from parallelz.system.restart_limit import RestartLimit
 
 logger = logging.getLogger(__name__)
 
@@ -161,6 +168,8 @@ class Recording:
         self.notices: deque[str] = deque()
         self._check_s = 0.0
         self._is_launch_due = False  # because the last start failed
+        self._restarts = RestartLimit()
+        self._is_given_up = False  # the recorder is dead, and the limit allows no other
         self._is_finishing = False
         self._sender = Sender(shares_memory=True)  # a recorder is on this host
         self._acked_before = 0  # by earlier recorders
@@ -407,10 +416,14 @@ class Recording:
         self._sender.put(message, frames)
         if self._waiting_bytes > ENVELOPE_BYTES_MAX and not self._is_connected:
             self._sender.take(0)  # the sender keeps it for the recorder
-        if self._process is None and not self._is_launch_due:
-            self._launch()
+        self.start_recorder()
         if self.link is not None:
             self.link.mark_dirty()
+
+    def start_recorder(self) -> None:
+        """Start the first recorder, unless a record has done so. A short run waits for it."""
+        if self._process is None and not self._is_launch_due:
+            self._launch()
 
     def _launch(self) -> None:
         if self._start is None:
@@ -571,16 +584,19 @@ class Recording:
 
     def _ack_unrecorded(self) -> None:
         """Acknowledge everything unrecorded, because nothing was stored for too long."""
-        self._is_holding_back = False
-        self._caught_up_count = -1
-        self._unclaimed.record_more()
-        self.pending_acks.release_all()
+        self._stop_holding_back()
         why = self.trouble or "the recorder does not answer"
         after_s = self._clock() - self._progress_s
         self.notify(
             f"for {after_s:.0f} s nothing could be recorded: {why}. Tasks go on;"
             " what is not recorded would be lost with the controller"
         )
+
+    def _stop_holding_back(self) -> None:
+        self._is_holding_back = False
+        self._caught_up_count = -1
+        self._unclaimed.record_more()
+        self.pending_acks.release_all()
 
     def notify(self, text: str) -> None:
         """Warn the users of all clients that something may be lost."""
@@ -691,11 +707,29 @@ class Recording:
         if self._is_launch_due:
             self._launch()
             return
-        code = None if self._process is None else self._process.poll()
-        if code is not None:
+        if self._process is not None and (code := self._process.poll()) is not None:
+            self._replace(self._process, code, now_s)
+
+    def _replace(self, dead: RecorderProcess, code: int, now_s: float) -> None:
+        """Start another recorder. While the limit forbids that, let nobody wait for one."""
+        self._note_failing()
+        error = _last_words(dead) or f"it exited with code {code}; see the controller's log"
+        if self._restarts.allows_restart(now_s):
             logger.error("! the recorder ended with code %d; starting it again", code)
-            self._note_failing()
+            if self._is_given_up:
+                self._is_given_up, self.trouble = False, ""
             self._launch()
+            return
+        if not self._is_given_up:
+            self._is_given_up = True
+            self.trouble = f"the recorder fails: {error}. {self._restarts.verdict}"
+            self._stop_holding_back()
+            self.notify(
+                f"{self.trouble} Tasks go on, but are not recorded; fix the error and restart"
+                ' the cluster, or start it with store="none"'
+            )
+        for number in (*self._own, *self._askers):
+            self.answered(Reply(number, error=ErrorInfo("StoreError", self.trouble)), (), now_s)
 
     def silence(self, now_s: float, least_s: float = SILENT_S) -> str:
         """Return a message if records have waited in vain for `least_s`; otherwise ""."""
@@ -704,8 +738,8 @@ class Recording:
             return ""
         return (
             f"the recorder has stored nothing for {silent_s:.0f} s, and engines may pause for"
-            f" up to {max(self._given_up_s - now_s, 1):.0f} s more; check the disk or the"
-            " database of the history"
+            f" up to {max(self._given_up_s - now_s, 1):.0f} s more; the computer may be"
+            " busy, or the disk or the database of the history may be slow"
         )
 
     def is_ours(self, pid: int) -> bool:
@@ -738,5 +772,14 @@ class Recording:
             logger.error("! the recorder did not end in %g s: killed", FINISH_TIMEOUT_S)
             self._process.kill()
             self._process.wait()
+        _last_words(self._process)  # closes its pipe; the log has its error
         if self._lost_count:
             logger.error("! %d records were lost", self._lost_count)
+
+
+def _last_words(dead: RecorderProcess) -> str:
+    """Return the error that a recorder has printed before it exited, if any; only once."""
+    if not isinstance(dead, subprocess.Popen) or dead.stdout is None or dead.stdout.closed:
+        return ""
+    with dead.stdout as pipe:
+        return str(pipe.read().decode(errors="replace").rpartition("\n")[2])

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from parallelz.lru import LRU
 from parallelz.store import saved_maps
 from parallelz.store.saved_maps import ItemEnd
+from parallelz.store.saved_requests import serve
 
 OPEN_COUNT_MAX = 100
 
@@ -40,9 +41,6 @@ class SavedFiles:
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
-        from parallelz.store.saved_requests import serve  # most clusters start faster without
-
-        self._serve = serve
         self.outcomes: deque[Written | bytes] = deque()
         self._wake = wake
         self._jobs: queue.SimpleQueue[Ends | bytes | None] = queue.SimpleQueue()
@@ -71,7 +69,7 @@ class SavedFiles:
             self._tell(self._save(lists))
         for job in jobs:
             if isinstance(job, bytes):
-                self._tell(self._serve(job))
+                self._tell(serve(job))
         return jobs[-1] is not None
 
     def _tell(self, outcome: Written | bytes) -> None:

@@ -9,11 +9,11 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from parallelz.controller.history.recording import SILENT_NOTICE_S, Recording
-from parallelz.controller.history.saved_files import Ends, SavedFiles
 from parallelz.controller.history.unclaimed import BACKLOG_BYTES_MAX
 from parallelz.controller.links.sessions import Session
 from parallelz.errors import SerializationError
@@ -22,6 +22,9 @@ from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer, size_of, view_of
 from parallelz.protocol.messages import AskSaved, BatchEnded, Reply, TaskEnded
 from parallelz.protocol.slices import payload_of, times_at, with_frames
+
+if TYPE_CHECKING:
+    from parallelz.controller.history.saved_files import Ends, SavedFiles
 
 WARNED_COUNT_MAX = 100
 WARNING_PERIOD_S = 60.0
@@ -88,6 +91,9 @@ class Saving:
 
     def _put(self, job: Ends | bytes) -> None:
         if self._files is None:
+            # Not at the top, because most clusters save no map.
+            from parallelz.controller.history.saved_files import SavedFiles
+
             self._files = SavedFiles(self.wake)
         self._files.put(job)
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from parallelz.settings import PAYLOAD_BYTES_MAX
-from parallelz.store.interface import DEFINITIONS_BYTES_MAX
 from parallelz.store.pruning import CULL_COUNT_MAX, Old, Pruning
+from parallelz.store.record import DEFINITIONS_BYTES_MAX
 from parallelz.store.sqlite import item_usage
 from parallelz.store.sqlite.tables import rewriting
 from parallelz.store.tables import Tables, listed
