@@ -32,7 +32,6 @@ from parallelz.client.results.held import (
     held_among,
     is_as_sent,
     is_better_as_input,
-    is_kept,
     wait_for_copies,
     warn_of_download,
     whereabouts,
@@ -603,8 +602,7 @@ class AsyncResult(Future[R]):
     def __getitem__(self, key: int | slice | str) -> ResultValue:
         """Return a result by its index, or an entry of the metadata by its name.
 
-        An index raises TimeoutError until every task has ended; with ``keep=True``, only until
-        its own task has.
+        An index raises TimeoutError until its own task has ended.
         """
         if isinstance(key, str):
             if key not in METADATA_KEYS:
@@ -615,7 +613,7 @@ class AsyncResult(Future[R]):
         if not self.ready():
             chosen = range(len(self))[key] if isinstance(key, slice) else [key]
             places = map(self._place_of, chosen)
-            if not all(is_kept(each) and each.has_ended(index) for each, index in places):
+            if not all(each.has_ended(index) for each, index in places):
                 raise self._not_ready()
         return pick(key, len(self), self._value_at, self._error_of)
 
