@@ -33,6 +33,7 @@ from parallelz.protocol.messages import (
     EngineReturned,
     Goodbye,
     Hello,
+    Notice,
     PeerInfo,
     Refused,
     SayHello,
@@ -40,6 +41,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.system.descriptors import LIMIT_ADVICE, open_files_max
 from parallelz.system.job_control import advice_for_stopped
+from parallelz.system.shell_scripts import setup_failures
 from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.sockets import host_id
 from parallelz.transport.zmq_server import Arrival, Line
@@ -306,6 +308,9 @@ class Membership:
         link.mark_dirty()
         if hello.link == "control":  # one line per peer, although it has two links
             logger.info("= %r has connected", link.session)
+            if hello.role == "client" and not hello.controller_id and (why := setup_failures()):
+                advice = "Mend that line, or append `|| true` if it does not matter"
+                link.put(Notice(f"the controller runs although {why}\n{advice}"))
 
     def join(
         self, session: Session, now_s: float, report: EngineReturned | None = None
