@@ -48,4 +48,4 @@ def test_a_backlog_ends_and_users_are_warned_if_writing_fails(tmp_path, monkeypa
     saver.finish()
     assert (saver.is_behind, passed) == (False, [1, 1])
     (notice,) = recording.notices
-    assert "cannot be reached" in notice
+    assert "cannot be reached" in notice.text

@@ -50,7 +50,6 @@ from parallelz.protocol.messages import (
     Hello,
     Leaving,
     Message,
-    Notice,
     PeerInfo,
     ProvideValue,
     ResumeTasks,
@@ -248,9 +247,7 @@ class Controller:
             self._check_timers(now_s)
         self._memory.update(len(self._scheduler.tasks), self._requests.received_bytes, now_s)
         while self._recording.notices:
-            self._sessions.tell_clients(
-                Notice(self._recording.notices.popleft(), is_about_loss=True)
-            )
+            self._sessions.tell_clients(self._recording.notices.popleft())
         self._flush()
         if self._requests.hub_is_to_stop and not self._stop_reason:
             self._stop_reason = "a client shut it down"

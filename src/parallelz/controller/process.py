@@ -110,6 +110,7 @@ def _serve(
     if args.ready_fd is not None:
         with open(children.inherited_file(args.ready_fd), "wb") as ready:
             ready.write(b"ready\n")
+    recording.start_recorder()  # while the engines start, because a stop would wait for it
     gc.freeze()  # imported objects live as long as the process, so never search them
     gc.set_threshold(*GC_THRESHOLDS)
     reuse_memory()
@@ -193,7 +194,9 @@ def _recorder_starter(
     def start() -> subprocess.Popen[bytes]:
         # In a new session, so that Ctrl-C in a terminal does not reach it before the
         # controller.
-        process = children.start(command, stdin=subprocess.PIPE, apart="session")
+        process = children.start(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, apart="session"
+        )
         children.give_input(process, info)
         return process
 

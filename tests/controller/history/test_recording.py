@@ -140,7 +140,7 @@ def test_a_recorder_that_keeps_failing_is_given_up_with_its_error() -> None:
     assert (len(started), client.bulk.receiver.settled) == (1 + RESTARTS_MAX, 1)
     assert errors == [recording.trouble] * 2 * RESTARTS_MAX
     (notice,) = recording.notices
-    assert "fails: ImportError: no sqlite. It was restarted" in notice
+    assert "fails: ImportError: no sqlite. It was restarted" in notice.text
     recording.check_timers(WINDOW_S)
     assert (len(started), recording.trouble) == (2 + RESTARTS_MAX, "")
     recording.finish(lambda: None)
@@ -167,7 +167,7 @@ def test_a_recorder_may_be_behind_for_longer_than_it_may_fail(
     for now_s, settled in ((given_up_s - 0.1, 0), (given_up_s, 1)):
         recording.check_timers(now_s)
         assert client.bulk.receiver.settled == settled
-    assert f"for {given_up_s:g} s nothing could be recorded" in recording.notices[-1]
+    assert f"for {given_up_s:g} s nothing could be recorded" in recording.notices[-1].text
 
 
 def test_a_silent_recorder_is_named_once_and_long_before_it_is_given_up() -> None:
@@ -183,7 +183,8 @@ def test_a_silent_recorder_is_named_once_and_long_before_it_is_given_up() -> Non
     for now_s, count in ((5.0, 0), (16.0, 1), (50.0, 1)):
         recording.check_timers(now_s)
         assert len(recording.notices) == count
-    assert "recorder has stored nothing for 16 s" in recording.notices[0]
+    assert "recorder has stored nothing for 16 s" in recording.notices[0].text
+    assert not recording.notices[0].is_about_loss
     assert client.bulk.receiver.settled == 0
 
 
@@ -209,7 +210,7 @@ def test_after_a_failure_all_is_held_again_as_soon_as_anything_is_recorded() -> 
     submit(3)
     assert client.bulk.receiver.settled == 2
     recording.take_acknowledgement(recorder, 2)
-    assert recording.notices[-1] == "history: everything is recorded again"
+    assert recording.notices[-1].text == "history: everything is recorded again"
     recording.take_acknowledgement(recorder, 3)
     assert client.bulk.receiver.settled == 3
 
@@ -443,9 +444,9 @@ def test_users_are_warned_once_before_results_that_nobody_has_are_removed() -> N
     for number in range(24, 50):
         end(number, None)
     (notice,) = recording.notices
-    assert "6 kB" in notice  # five results with their records
-    assert "10 kB" in notice
-    assert "history_max_bytes" in notice
+    assert "6 kB" in notice.text  # five results with their records
+    assert "10 kB" in notice.text
+    assert "history_max_bytes" in notice.text
 
 
 @pytest.mark.parametrize("fails", [False, True])

@@ -51,6 +51,7 @@ from parallelz.protocol.messages import (
     ErrorInfo,
     Goodbye,
     Message,
+    Notice,
     Question,
     Reply,
     StoreRecords,
@@ -165,7 +166,7 @@ class Recording:
         self._clock = clock
         self.unix_time_s = wall_clock
         self._process: RecorderProcess | None = None
-        self.notices: deque[str] = deque()
+        self.notices: deque[Notice] = deque()
         self._check_s = 0.0
         self._is_launch_due = False  # because the last start failed
         self._restarts = RestartLimit()
@@ -598,10 +599,10 @@ class Recording:
         self._unclaimed.record_more()
         self.pending_acks.release_all()
 
-    def notify(self, text: str) -> None:
-        """Warn the users of all clients that something may be lost."""
+    def notify(self, text: str, *, is_about_loss: bool = True) -> None:
+        """Warn the users of all clients that something may be lost, or explain a wait."""
         logger.warning("! %s", text)
-        self.notices.append(f"history: {text}")
+        self.notices.append(Notice(f"history: {text}", is_about_loss))
 
     def take_trouble(self, message: StoreTrouble) -> None:
         """Handle the recorder's report that the database fails or works again."""
@@ -700,7 +701,7 @@ class Recording:
         is_new = self._noticed_progress_s != self._progress_s
         if is_new and (silence := self.silence(now_s, SILENT_NOTICE_S)):
             self._noticed_progress_s = self._progress_s
-            self.notify(silence)
+            self.notify(silence, is_about_loss=False)
         if self._is_finishing or now_s < self._check_s:
             return
         self._check_s = now_s + PROCESS_CHECK_PERIOD_S
