@@ -89,6 +89,7 @@ def _serve(
     first_run = int(time.time() * 1000) if args.resume else 0
     scheme = find_scheme(options.scheduler.scheme)
     scheduler = Scheduler(scheme, options.scheduler.hwm, random.randrange, first_run)
+    scheduler.roster.starts_on_demand = options.scheduler.starts_on_demand
     shared_memory = secrets.infos["client"].shared_memory
     controller = Controller(
         secrets,

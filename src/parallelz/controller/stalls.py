@@ -85,6 +85,7 @@ class ExpectedEngines:
             and now_s >= self._failed_s + FAILED_GRACE_S
             and not children
             and not self._sessions.by_engine
+            and not self._scheduler.roster.starts_on_demand
         )
         if is_final:
             return EnginesMissed(NOBODY_STARTS, is_final=True)

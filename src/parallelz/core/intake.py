@@ -130,7 +130,7 @@ class Intake:
     def _warn_without_engines(self, source: SessionId) -> None:
         """Warn if there has never been an engine. Otherwise `Shortage` warns."""
         is_first = not (self._roster.engines or self._roster.last_loss)
-        if is_first and not self.recovery.is_holding:
+        if is_first and not (self.recovery.is_holding or self._roster.starts_on_demand):
             text = (
                 "there are no engines: balanced tasks wait until one joins (unless they are"
                 f" starting or their job is queued, {HOW_TO_START})"

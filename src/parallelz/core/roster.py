@@ -213,6 +213,8 @@ class Roster:
         self.actors: dict[TaskId, Engine] = {}  # by the task that creates each
         self.vacancies: list[Offer] = []  # only while there are actors
         self._reserved: frozenset[EngineId] = frozenset()  # the engines with actors
+        # Having no engines is normal: an autoscaler starts them, or says why it cannot.
+        self.starts_on_demand = False
         self.last_loss = ""  # which engine was lost last, and why
 
     # -- coming and going ------------------------------------------------------------------

@@ -125,6 +125,8 @@ class Shortage:
     def _is_news(self, lane: Lane) -> bool:
         if self._roster.last_loss.endswith((RETIRED, LEAKED)):
             return False
+        if self._roster.starts_on_demand and not self._roster.engines:
+            return False
         has_none = bool(self._roster.last_loss) and not self._roster.engines
         return has_none or lane.needs in self._without_engines
 

@@ -58,7 +58,7 @@ from parallelz.protocol.messages import (
     WidgetsUsed,
 )
 from parallelz.protocol.roles import ToEngine
-from parallelz.protocol.states import LEAKED
+from parallelz.protocol.states import LEAKED, ORPHANED
 from parallelz.protocol.transfers import KeepResults
 from parallelz.system.own_signals import (
     kill_self,
@@ -68,7 +68,6 @@ from parallelz.transport.peer import PeerLink, PeerPoller
 
 logger = logging.getLogger(__name__)
 
-ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
 TASK_GRACE_S = 0.25  # for the running task to end; then the process ends anyway
 

@@ -60,3 +60,4 @@ class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
             metavar="N",
         ),
     ] = None
+    starts_on_demand: bool = False  # the cluster has n=0, so having no engines is normal

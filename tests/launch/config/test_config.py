@@ -324,6 +324,7 @@ def test_each_option_is_explained(command: Command) -> None:
     for name, struct in sections_of(command).items():
         assert struct.__doc__, name
         assert set(struct.__struct_fields__) - {
+            "starts_on_demand",
             "stop_grace_s",
             "core_share",
             "engine_count_max",

@@ -13,8 +13,6 @@ from helpers_launchers import TIMEOUT_S, wait_until
 
 from parallelz import Client, Cluster, ClusterError, EngineError
 
-pytestmark = pytest.mark.filterwarnings("ignore:there are no engines", "ignore:tasks wait")
-
 SUBMIT_AND_LEAVE = """\
 import sys
 from parallelz import Cluster
@@ -39,12 +37,15 @@ def test_engines_come_for_each_wave_of_tasks_and_the_block_waits(tmp_path: Path)
 def test_tasks_fail_if_no_engine_can_start(tmp_path: Path) -> None:
     with Cluster(n=0, n_max=1, startup_code="1 / 0", profile_dir=tmp_path) as rc:
         result = rc.load_balanced_view().apply_async(int)
-        with pytest.raises(EngineError, match="no engines"):
+        with pytest.raises(EngineError, match=r"(?s)3 times in a row.*ZeroDivisionError"):
             result.get(TIMEOUT_S)
 
 
 @pytest.mark.posix(reason="Windows has no watcher")
-def test_engines_start_after_the_program_has_left(tmp_path: Path) -> None:
+def test_engines_start_after_the_program_has_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))  # for the saved map
     subprocess.run([sys.executable, "-c", SUBMIT_AND_LEAVE, tmp_path], check=True)
     cluster = Cluster.from_file(profile_dir=tmp_path)
     try:

@@ -64,6 +64,9 @@ def cluster_config(configuration: Configuration, arguments: Mapping[str, Any]) -
                 )
     needs_network = launcher.needs_network(for_controller) | engines.needs_network(for_engines)
     controller = controller_options(sections, needs_network=needs_network)
+    if cluster.n == 0:
+        scheduler = msgspec.structs.replace(controller.scheduler, starts_on_demand=True)
+        controller = msgspec.structs.replace(controller, scheduler=scheduler)
     return ClusterConfig(sections, cluster, engine, for_engines, controller, for_controller)
 
 
