@@ -4,7 +4,7 @@
 there. ``dv.scatter`` gives each engine its part, and ``dv.execute`` calls `psum` with it. All
 engines must call `psum` at the same time, because it uses a collective function of MPI.
 
-You need MPI (``mpiexec``) and mpi4py: ``pip install "parallelz[demo,mpi]"``.
+You need MPI (``mpiexec``) and mpi4py: ``pip install ".[demo,mpi]"``.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 This is the same as `wave_sockets.py`, but the engines exchange their cells with MPI and not
 over sockets. The client asks each engine for its rank, because engines join in any order.
 
-You need MPI (``mpiexec``) and mpi4py: ``pip install "parallelz[demo,mpi]"``.
+You need MPI (``mpiexec``) and mpi4py: ``pip install ".[demo,mpi]"``.
 """
 
 from __future__ import annotations

@@ -87,5 +87,5 @@ def test_without_psycopg_it_is_said_at_the_start_what_to_install(tmp_path: Path)
         check=False,
     )
     assert done.returncode != 0
-    assert 'pip install "parallelz[postgres]"' in done.stderr
+    assert 'pip install "psycopg[binary]"' in done.stderr
     assert "no psycopg here" in done.stderr

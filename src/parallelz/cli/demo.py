@@ -84,7 +84,7 @@ def check_needed() -> None:
     missing = [name for name in NEEDED if find_spec(name) is None]
     if missing:
         names = ", ".join(missing)
-        raise DemoError(f'the demo needs {names}: pip install "parallelz[demo]"')
+        raise DemoError(f"the demo needs {names}: pip install {' '.join(missing)}")
 
 
 def _run_on_cluster(

@@ -170,7 +170,7 @@ def live_table(connection: Connection, fallback: object) -> object:
     except ModuleNotFoundError:
         warn_user(
             "the table does not change, because anywidget is not installed; for a live one:"
-            ' pip install "parallelz[notebook]"',
+            " pip install anywidget",
             UsageWarning,
         )
         return fallback

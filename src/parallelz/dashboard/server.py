@@ -65,7 +65,7 @@ class DashboardServer:
         except ModuleNotFoundError as error:
             raise ClusterError(
                 f"the dashboard needs the package {error.name}; install it with"
-                ' `pip install "parallelz[dashboard]"`'
+                " `pip install starlette uvicorn`"
             ) from error
         self._socket = _listen(ip, port)
         self.port: int = self._socket.getsockname()[1]

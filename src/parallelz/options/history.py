@@ -140,8 +140,7 @@ def to_store(text: str) -> str:
         check_conninfo(conninfo_of(text))
     except ImportError as error:
         raise ClusterError(
-            f"the store {POSTGRESQL!r} needs psycopg ({error}): pip install"
-            ' "parallelz[postgres]"'
+            f'the store {POSTGRESQL!r} needs psycopg ({error}): pip install "psycopg[binary]"'
         ) from error
     return text
 

@@ -30,7 +30,7 @@ def check_joblib() -> None:
     try:
         import joblib  # noqa: F401
     except ImportError as error:
-        raise ImportError('joblib is missing: pip install "parallelz[joblib]"') from error
+        raise ImportError("joblib is missing: pip install joblib") from error
 
 
 def backend_of_engines(nesting_level: int | None = None, **kwargs: object) -> object:

@@ -175,7 +175,6 @@ def test_a_missing_library_is_named(
     rc: Client, monkeypatch: pytest.MonkeyPatch, library: str, call: str
 ) -> None:
     monkeypatch.setitem(sys.modules, library, None)
-    name = call.removeprefix("become_")
-    with pytest.raises(ImportError, match=rf'missing: pip install "parallelz\[{name}\]"'):
+    with pytest.raises(ImportError, match=f"missing: pip install {library}"):
         getattr(rc, call)()
     assert sidecars() == []

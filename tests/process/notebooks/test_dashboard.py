@@ -257,4 +257,4 @@ def test_without_its_packages_it_says_what_to_install(cluster_profile_dir: Path)
         command, capture_output=True, text=True, check=False, env=os.environ | {"DISPLAY": ""}
     )
     assert done.returncode == 1
-    assert 'pip install "parallelz[dashboard]"' in done.stderr
+    assert "pip install starlette uvicorn" in done.stderr

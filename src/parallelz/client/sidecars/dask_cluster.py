@@ -125,14 +125,14 @@ def _security(scheduler_args: Mapping[str, object]) -> object:
     try:
         from distributed import Security
     except ImportError as error:
-        raise ImportError('dask is missing: pip install "parallelz[dask]"') from error
+        raise ImportError("dask is missing: pip install distributed cryptography") from error
     if {"security", "protocol"} & {*scheduler_args}:
         return scheduler_args.get("security")
     try:
         return Security.temporary()
     except ImportError as error:
         raise ImportError(
-            'dask needs cryptography for encrypted connections: pip install "parallelz[dask]".'
+            "dask needs cryptography for encrypted connections: pip install cryptography."
             " Without it, everybody in the network of the engines could run code as you. If"
             " that is no danger: rc.become_dask(scheduler_args={'protocol': 'tcp'})"
         ) from error

@@ -46,7 +46,7 @@ class RayCluster:
         try:
             import ray
         except ImportError as error:
-            raise ImportError('Ray is missing: pip install "parallelz[ray]"') from error
+            raise ImportError("Ray is missing: pip install ray") from error
         if ray.is_initialized():
             raise ClusterError(
                 "this program uses another Ray already; call ray.shutdown() first"

@@ -42,7 +42,7 @@ def bind_kernel() -> str:
         try:
             from parallelz.engine.kernel.kernel import AttachedKernel
         except ModuleNotFoundError as error:
-            error.add_note('Install it for the engines: pip install "parallelz[notebook]"')
+            error.add_note("Install it for the engines: pip install ipykernel")
             raise
         if not HAS_UNIX_SOCKETS:  # and most frontends cannot encrypt
             warn_user(
