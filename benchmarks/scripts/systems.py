@@ -13,10 +13,10 @@ from typing import Any
 Map = Callable[[Callable[[Any], Any], Sequence[Any]], list[Any]]
 
 
-def _multiprocessing(count: int) -> Iterator[Map]:
+def _multiprocessing(method: str, count: int) -> Iterator[Map]:
     import multiprocessing
 
-    with multiprocessing.get_context("fork").Pool(count) as pool:
+    with multiprocessing.get_context(method).Pool(count) as pool:
         yield pool.map
 
 
@@ -71,12 +71,20 @@ def _pool(count: int) -> Iterator[Map]:
         yield pool.map
 
 
+def _map(count: int) -> Iterator[Map]:
+    import parallelz
+
+    yield functools.partial(parallelz.map, n=count)
+
+
 SYSTEMS = {
-    "multiprocessing": _multiprocessing,
+    "multiprocessing": functools.partial(_multiprocessing, "fork"),
+    "spawn": functools.partial(_multiprocessing, "spawn"),
     "joblib": _joblib,
     "dask": _dask,
     "Cluster": _cluster,
     "Pool": _pool,
+    "map": _map,
 }
 
 
