@@ -114,8 +114,10 @@ def _check_count(name: str, value: object) -> None:
 
 def _finish_at_exit(jobs: Jobs, pid: int) -> None:
     """Wait for all tasks as the standard library does, unless Ctrl-C has ended the program."""
-    is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
-    if os.getpid() == pid and not is_interrupted:
+    if os.getpid() != pid:
+        return  # in a forked process
+    if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
         with contextlib.suppress(KeyboardInterrupt):  # it only ends the wait
             jobs.close()
             jobs.join()
+    jobs.terminate()  # otherwise the pool would warn, and advise methods that executors lack
