@@ -1,22 +1,21 @@
-.PHONY: check fast lint test process extended coverage docs options sim bugs bench
+.PHONY: check fast lint test extended coverage docs options sim bugs bench
 START ?= 0
 SEEDS ?= 200
+TESTS ?= tests
 FAST = "not slow and not process and not service and not extended"
 check:  ## before each commit: format, lint, layers, types, fast tests
 	$(MAKE) --jobs=2 lint fast
 fast:
-	pytest -q -n 3 -m $(FAST)
+	pytest -q --hypothesis-profile=quick -m $(FAST)
 lint:  ## format, lint, layers, types
 	ruff format --check . && ruff check .
 	lint-imports
 	mypy
 test:  ## the fast tests only, while you work
-	pytest -q -x -n 3 -m $(FAST)
-process:  ## tests with real processes
-	pytest -q -m "(slow or process) and not extended"
+	pytest -q -x --hypothesis-profile=quick -m $(FAST)
 extended:  ## the long variants of tests, and more examples for each property
 	pytest -q --hypothesis-profile=extended -m "(extended or hypothesis) and not service"
-coverage:  ## the branches that `pytest` reaches in any process, in htmlcov/index.html
+coverage:  ## the branches that TESTS reach in any process, in htmlcov/index.html
 	coverage erase
 	-coverage run -m pytest -q $(TESTS)
 	coverage combine --quiet

@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
+import helpers_selection as selection
 import psutil
 import pytest
 from helpers_postgres import PostgresServer, find_programs, running_server
@@ -53,6 +54,7 @@ if os._exit.__name__ != "_exit":
 _steady = hypothesis_settings(
     deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
 )
+hypothesis_settings.register_profile("quick", _steady, max_examples=10)
 hypothesis_settings.register_profile("default", _steady, max_examples=25)
 hypothesis_settings.register_profile("extended", _steady, max_examples=80)
 hypothesis_settings.register_profile("random", _steady, max_examples=150, derandomize=False)
@@ -156,7 +158,26 @@ def postgres_server(own_temporary_directory: None) -> Iterator[PostgresServer]:
         yield server
 
 
+class EarlyFailures:
+    """Names a failure at once, because the full report may come many minutes later."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._plugins = config.pluginmanager
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        terminal = self._plugins.get_plugin("terminalreporter")
+        if report.failed and terminal is not None:
+            lines = report.longreprtext.splitlines()
+            errors = [line for line in lines if line.startswith("E ")] or lines[-1:]
+            terminal.write("\n".join(["", f"failed: {report.nodeid}", *errors[:5], ""]))
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--all",
+        action="store_true",
+        help="run every test, also of services and long variants",
+    )
     parser.addoption(
         "--rewrite", action="store_true", help="rewrite tests/core/scenarios/*.txt"
     )
@@ -164,8 +185,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Keep `tmp_path` short enough for sockets."""
-    if SHORT_ROOT and config.option.basetemp is None:
+    config.option.markexpr = config.option.markexpr or selection.default_expression(config)
+    if not config.getoption("--hypothesis-profile"):
+        if config.getoption("--all"):
+            hypothesis_settings.load_profile("extended")
+        elif config.option.markexpr == "quick":
+            hypothesis_settings.load_profile("quick")
+    if config.getoption("numprocesses", None) and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(EarlyFailures(config))
+    if SHORT_ROOT and config.option.basetemp is None:  # `tmp_path` must be short for sockets
         directory = tempfile.TemporaryDirectory(dir=SHORT_ROOT, ignore_cleanup_errors=True)
         config.option.basetemp = directory.name
         config.add_cleanup(directory.cleanup)
@@ -185,6 +213,17 @@ def _skip_if_for_another_system(item: pytest.Item) -> None:
                 item.add_marker(pytest.mark.skip(f"needs {needed}: {marker.kwargs['reason']}"))
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if config.option.markexpr == "quick" and selection.has_no_quick_test(collection_path):
+        return True
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    selection.add_markers(item)
+
+
+@pytest.hookimpl(trylast=True)  # after `-m` has deselected tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with the files that take long, so that quick ones fill the gap at the end."""
     for item in items:

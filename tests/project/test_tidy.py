@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
+from helpers_selection import SLOW, SMOKE
 from planted_bugs import BUGS
 
 ROOT = Path(__file__).parents[2]
@@ -65,6 +67,19 @@ def test_modules_of_tests_have_different_names() -> None:
     """Otherwise pytest refuses to collect both in one run."""
     names = Counter(path.name for path in ROOT.glob("tests/**/test_*.py"))
     assert [name for name, count in names.items() if count > 1] == []
+
+
+def test_the_lists_of_markers_name_tests_that_exist() -> None:
+    """Otherwise a renamed test would silently leave plain `pytest`, or enter it."""
+
+    def exists(entry: str) -> bool:
+        file, *names = entry.split("::")
+        # Only the outermost name, because a class may inherit its tests.
+        pattern = rf"^(class|def|async def) {names[0]}\b" if names else ""
+        path = ROOT / file
+        return path.exists() and bool(re.search(pattern, path.read_text("utf-8"), re.MULTILINE))
+
+    assert [entry for entry in sorted(SMOKE | SLOW) if not exists(entry)] == []
 
 
 def test_architecture_names_every_package() -> None:

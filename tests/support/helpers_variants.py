@@ -1,4 +1,4 @@
-"""Long variants of a test, which only `make extended` runs."""
+"""Long variants of a test, which only `make extended` and `pytest --all` run."""
 
 from __future__ import annotations
 

@@ -1,0 +1,48 @@
+"""Which tests a command runs: plain `pytest` runs the quick ones, and `--all` every one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+TESTS = Path(__file__).parents[1]
+PROCESS_TESTS, RELEASE_TESTS = TESTS / "process", TESTS / "releases"
+
+
+def read_list(name: str) -> set[str]:
+    """Return the files and test functions that a file in tests/markers names."""
+    lines = (TESTS / "markers" / f"{name}.txt").read_text("utf-8").splitlines()
+    return {line for line in lines if line and not line.startswith("#")}
+
+
+SMOKE, SLOW = read_list("smoke"), read_list("slow")
+SMOKE_FILES = {TESTS.parent / entry.partition("::")[0] for entry in SMOKE}
+
+
+def default_expression(config: pytest.Config) -> str:
+    """Return the markers that a command without `-m` selects."""
+    if config.getoption("--all"):
+        return ""
+    if config.args_source == config.ArgsSource.TESTPATHS and not config.option.keyword:
+        return "quick"
+    return "not service and not extended"
+
+
+def has_no_quick_test(path: Path) -> bool:
+    """Return whether that is certain without importing the file, which takes time."""
+    return path.match("test_*.py") and PROCESS_TESTS in path.parents and path not in SMOKE_FILES
+
+
+def add_markers(test: pytest.Item) -> None:
+    """Mark a test as `slow` if it is listed, and as `quick` if plain `pytest` runs it."""
+    function = test.nodeid.partition("[")[0]
+    names = {function, function.partition("::")[0]}
+    if names & SLOW:
+        test.add_marker("slow")
+    markers = {marker.name for marker in test.iter_markers()}
+    if markers & {"service", "extended"}:
+        return
+    is_cheap = not markers & {"slow", "process"} and PROCESS_TESTS not in test.path.parents
+    if is_cheap or names & SMOKE or RELEASE_TESTS in test.path.parents:
+        test.add_marker("quick")
