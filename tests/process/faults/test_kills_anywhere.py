@@ -50,8 +50,17 @@ def items_lost(cluster: Cluster, client: Client, part: str, folder: Path) -> lis
 
 @pytest.mark.timeout(400)  # under Wine, each of its processes takes seconds to start
 @pytest.mark.filterwarnings("ignore::parallelz.warning_categories.ParallelzWarning")
-def test_kill_costs_at_most_the_running_item(tmp_path: Path) -> None:
-    expected = {"recorder": [], "controller": [], "engine": [HELD], "supervisor": [HELD]}
+@pytest.mark.parametrize(
+    "expected",
+    [
+        # Apart, because CI must leave it out under Wine; see .ci/windows/left_out.txt.
+        pytest.param({"controller": [], "engine": [HELD]}, id="controller"),
+        pytest.param({"recorder": [], "engine": [HELD], "supervisor": [HELD]}, id="others"),
+    ],
+)
+def test_kill_costs_at_most_the_running_item(
+    tmp_path: Path, expected: dict[str, list[int]]
+) -> None:
     cluster = Cluster(n=1, profile_dir=tmp_path / "profile")
     with cluster as client:
         client.hub_history()  # the recorder starts only when it is needed
