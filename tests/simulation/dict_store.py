@@ -25,7 +25,7 @@ from parallelz.store.interface import (
 )
 from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.query import Condition
-from parallelz.store.record import Record
+from parallelz.store.record import TASK_BYTES, Record
 from parallelz.store.restored import RestoredFunction, frames_in
 from parallelz.store.rows import (
     COLUMNS,
@@ -34,7 +34,6 @@ from parallelz.store.rows import (
     PENDING,
     RESTORED_KEYS,
     STATUS,
-    TASK_BYTES,
     Row,
     TableRows,
     ended_row,
