@@ -10,10 +10,13 @@ OURS = "parallelz"
 ROWS = {
     "start": "start two workers, s",
     "round_trip": "round trip of one task, µs",
+    "direct_trip": "the same on a chosen worker, µs",
     "submit": "tasks submitted one by one, per s",
     "submit_own": "the same with a function and objects of the script, per s",
     "map_single": "map with one task for each item, per s",
     "dag": "graph of 1,000 tasks, each after up to 3 others, per s",
+    "actor_call": "round trip of a call of an actor, µs",
+    "actor_burst": "calls of one actor in a burst, per s",
     "push": "send 32 MiB to both workers, MB/s",
     "pull": "get 32 MiB from each worker, MB/s",
 }

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
 import numpy as np
 from distributed import Client, Future, LocalCluster, wait
 
-from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
+from benchmarks.peers.peer import WORKER_COUNT, ActorCalls, Peer, versions_of
 from benchmarks.peers.workload import make_array, noop, number_after
 
 
@@ -38,6 +39,14 @@ class DaskPeer(Peer):
 
     def map_single(self, items: Sequence[int]) -> Sequence:
         return self.client.gather(self.client.map(noop, items, pure=False))
+
+    def call_direct(self, x: int) -> object:
+        return self.client.submit(noop, x, pure=False, workers=self.workers[:1]).result()
+
+    @contextmanager
+    def actor(self, kind: type) -> Iterator[ActorCalls]:
+        actor = self.client.submit(kind, actor=True).result()
+        yield (lambda amount: actor.add(amount)), lambda calls: [k.result() for k in calls]
 
     def dag(self, graph: Sequence[tuple[int, ...]]) -> list:
         results: list[Future] = []

@@ -33,6 +33,17 @@ def value_of(reading: Reading) -> int:
     return reading.value
 
 
+class Tally:
+    """An actor of the script itself."""
+
+    def __init__(self) -> None:
+        self.total = 0
+
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("peer")

@@ -39,6 +39,10 @@ def round_trip(peer: Peer, effort: Effort) -> float:
     return _median_call_s(peer.call, effort) * 1e6
 
 
+def direct_trip(peer: Peer, effort: Effort) -> float:
+    return _median_call_s(peer.call_direct, effort) * 1e6
+
+
 def submit(peer: Peer, effort: Effort) -> float:
     def run(count: int) -> None:
         _check(peer.collect(peer.submit(workload.noop, range(count))), count)
@@ -73,6 +77,22 @@ def dag(peer: Peer, effort: Effort) -> float:
     return len(graph) / elapsed_s
 
 
+def actor_call(peer: Peer, effort: Effort) -> float:
+    with peer.actor(sys.modules["__main__"].Tally) as (add, collect):
+        return _median_call_s(lambda amount: collect([add(amount)]), effort) * 1e6
+
+
+def actor_burst(peer: Peer, effort: Effort) -> float:
+    with peer.actor(sys.modules["__main__"].Tally) as (add, collect):
+
+        def run(count: int) -> None:
+            totals = collect([add(1) for _ in range(count)])
+            if max(totals) - min(totals) != count - 1:
+                raise ValueError(f"the actor has not counted {count} calls")
+
+        return _rate(run, effort, count_min=200, count_max=30_000)
+
+
 def push(peer: Peer, effort: Effort) -> float:
     peer.push(workload.make_array(effort.array_bytes))
     times_s = []
@@ -101,7 +121,19 @@ def pull(peer: Peer, effort: Effort) -> float:
 
 MEASURES: dict[str, Callable[[Peer, Effort], float]] = {
     measure.__name__: measure
-    for measure in (start, round_trip, submit, submit_own, map_single, dag, push, pull)
+    for measure in (
+        start,
+        round_trip,
+        direct_trip,
+        submit,
+        submit_own,
+        map_single,
+        dag,
+        actor_call,
+        actor_burst,
+        push,
+        pull,
+    )
 }
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
 import numpy as np
 
-from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
+from benchmarks.peers.peer import WORKER_COUNT, ActorCalls, Peer, versions_of
 from benchmarks.peers.workload import make_array, noop, number_after
 from parallelz import Cluster
 
@@ -17,6 +18,7 @@ class ParallelzPeer(Peer):
         self.client = self.cluster.start_and_connect_sync()
         self.balanced = self.client.load_balanced_view()
         self.direct = self.client[:]
+        self.first = self.client[0]
         self.is_made = False
         self.direct.apply_sync(noop, 0)
 
@@ -39,6 +41,14 @@ class ParallelzPeer(Peer):
 
     def map_single(self, items: Sequence[int]) -> Sequence:
         return self.balanced.map_sync(noop, items)
+
+    def call_direct(self, x: int) -> object:
+        return self.first.apply_sync(noop, x)
+
+    @contextmanager
+    def actor(self, kind: type) -> Iterator[ActorCalls]:
+        with self.balanced.actor(kind) as actor:
+            yield (lambda amount: actor.add(amount)), self.collect
 
     def dag(self, graph: Sequence[tuple[int, ...]]) -> list:
         view = self.balanced

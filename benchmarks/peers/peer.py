@@ -9,12 +9,16 @@ from __future__ import annotations
 import importlib.metadata
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 
 import numpy as np
 
 from benchmarks.peers.workload import fetch, meet, noop
 
 WORKER_COUNT = 2
+
+ActorCalls = tuple[Callable[[int], object], Callable[[Sequence], list]]
+"""How to call an actor's `add` without waiting, and how to get the results of such calls."""
 
 
 class Unsupported(Exception):
@@ -47,6 +51,14 @@ class Peer:
     def call(self, x: int) -> object:
         """Run one balanced no-op and wait for it."""
         return self.collect(self.submit(noop, [x]))[0]
+
+    def call_direct(self, x: int) -> object:
+        """Run one no-op on the first worker and wait for it."""
+        raise Unsupported("tasks cannot choose their worker")
+
+    def actor(self, kind: type) -> AbstractContextManager[ActorCalls]:
+        """Keep an object of this class on a worker during a block."""
+        raise Unsupported("no actors")
 
     def map_single(self, items: Sequence[int]) -> Sequence:
         """Map the no-op, one task per item, by one call; return the results."""

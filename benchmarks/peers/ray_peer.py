@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
 import numpy as np
 import ray
 
-from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
+from benchmarks.peers.peer import WORKER_COUNT, ActorCalls, Peer, versions_of
 from benchmarks.peers.workload import make_array, number_after
 
 
@@ -56,6 +57,12 @@ class RayPeer(Peer):
 
     def collect(self, handles: Sequence) -> list:
         return ray.get(list(handles))
+
+    @contextmanager
+    def actor(self, kind: type) -> Iterator[ActorCalls]:
+        actor = ray.remote(kind).remote()
+        yield (lambda amount: actor.add.remote(amount)), self.collect
+        ray.kill(actor)
 
     def dag(self, graph: Sequence[tuple[int, ...]]) -> list:
         run = ray.remote(number_after)
