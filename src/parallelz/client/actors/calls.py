@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Callable
 from typing import NamedTuple, NoReturn
@@ -13,7 +14,7 @@ from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import EngineError
+from parallelz.errors import EngineError, SerializationError
 from parallelz.ids import EngineId, TaskId, digest_of
 from parallelz.protocol.actor_calls import CLOSE, NEXT, Create
 from parallelz.protocol.messages import AbortTasks, CancelTasks, TaskOptions
@@ -109,12 +110,17 @@ class Caller:
         self, operation: str | Function, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> CallResult:
         """Call a method by its name, or a function with the object."""
-        if self.closing is not None:
-            raise RuntimeError(f"the actor {self.address.name} is closed. Create a new one")
+        self.check_open()
         self._ship()
         method = operation if isinstance(operation, str) else name_of(operation)
         name = f"{self.address.name}.{'__next__' if operation is NEXT else method}"
         return self._submit(name, (operation, *args), kwargs, self._options)
+
+    def check_open(self) -> None:
+        """Raise RuntimeError if this client has closed the actor."""
+        if self.closing is not None:
+            cause = self.connection.end or "close() was called, or its cluster was stopped"
+            raise RuntimeError(f"the actor {self.address.name} is closed: {cause}")
 
     def _ship(self) -> None:
         """Use the factory as it is now, with its globals and the client's initializers."""
@@ -171,7 +177,8 @@ class Caller:
         """
         if self.closing is None:
             if not is_dropped:
-                self._ship()
+                with contextlib.suppress(SerializationError):  # then the last factory will do
+                    self._ship()
             if self._is_stream and (ids := self._unfinished()):
                 self.connection.ask(lambda n: AbortTasks(n, ids), is_read=False)
             self.closing = self._submit(

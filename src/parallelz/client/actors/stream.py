@@ -27,11 +27,12 @@ class Stream:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._ahead: deque[CallResult] = deque()
+        self._is_over = False  # the reader has closed it, or has seen its end
         weakref.finalize(self, _drop, caller, self._ahead).atexit = False
         self._ahead += (caller.call(NEXT, (), {}) for _ in range(AHEAD_COUNT))
 
     def __repr__(self) -> str:
-        state = f"on engine {self.engine_id}" if self._ahead else "closed"
+        state = "closed" if self._caller.closing is not None else f"on engine {self.engine_id}"
         return f"<Stream({self._caller.address.name}): {state}>"
 
     @property
@@ -43,14 +44,17 @@ class Stream:
         return self
 
     def __next__(self) -> ResultValue:
-        if not self._ahead:
+        if self._is_over:
             raise StopIteration
+        if not self._ahead:  # its client has closed it, so values are missing
+            self._caller.check_open()
         self._ahead[0].wait()  # first, so that Ctrl-C loses no value
         if self._caller.closing is None:
             self._ahead.append(self._caller.call(NEXT, (), {}))
         try:
             values = self._ahead.popleft().get_or_cancel()
         except BaseException:
+            self._is_over = True
             _drop(self._caller, self._ahead)
             raise
         if not values:
@@ -60,6 +64,7 @@ class Stream:
 
     def close(self) -> None:
         """Drop the unread values, wait for the one being computed, and close the generator."""
+        self._is_over = True
         _discard(self._ahead)
         lifetime.close(self._caller)
 
