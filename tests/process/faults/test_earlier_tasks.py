@@ -72,6 +72,12 @@ def test_a_leaking_engine_is_replaced_between_tasks(rc, leak):
     assert sum("leak" in str(each.message) for each in caught) == 1
 
 
+def test_an_engine_with_an_actor_is_not_replaced_for_a_leak(rc, leak):
+    with rc[0].actor(list) as actor:
+        pids = [actor.apply_sync(lambda _: leak(45)) for _ in range(4)]
+        assert pids == [actor.apply_sync(lambda _: os.getpid())] * 4
+
+
 def test_an_engine_with_variables_stays_and_the_error_blames_what_it_held(rc, leak):
     rc[:].push({"table": [1]}, block=True)
     rc[:].push({"other": [2]}, persist=True, block=True)
