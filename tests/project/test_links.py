@@ -55,5 +55,5 @@ def test_links_of_the_manual_lead_somewhere() -> None:
 def test_the_readme_lists_every_page() -> None:
     readme = (ROOT / "README.md").read_text("utf-8")
     unlisted = {page.stem for page in PAGES if f"(docs/{page.name})" not in readme}
-    including_other_files = {"architecture", "benchmarks", "changelog"}
+    including_other_files = {"architecture", "benchmarks", "changelog", "contributing"}
     assert unlisted == {"index", *including_other_files}
