@@ -93,7 +93,7 @@ def _warn_once(why: str) -> None:
     warn_user(
         f"the workers of this pool are no forks of the program, because {why}. They lack its"
         " open files and locks, and what it has changed in modules. To accept this, pass"
-        " context=multiprocessing.get_context('spawn')",
+        " context=multiprocessing.get_context('spawn'), or that as an executor's mp_context",
         CorrectnessWarning,
     )
 
