@@ -15,13 +15,13 @@ from __future__ import annotations
 import atexit
 import functools
 import struct
-import weakref
 from collections.abc import Iterator, Sequence
 
 import zmq
 
 from parallelz.protocol.buffers import PIECE_BYTES_MAX, Frame, Pieces, WireFrame, size_of
 from parallelz.protocol.connection import Heartbeat
+from parallelz.system.last_exit_hook import call_after_exit_hooks
 from parallelz.transport.sockets import new_socket
 
 ENCRYPTION_BYTES_MAX = 1024  # CURVE adds much less than this to a piece
@@ -64,16 +64,16 @@ def link_socket(kind: int, heartbeat: Heartbeat) -> zmq.Socket[bytes]:
 
 @functools.cache
 def allow_sending_at_exit() -> None:
-    """Let finalizers that are created from now on use `send_frames` when the program exits.
+    """Let all exit hooks send without a copy: those of clients, and the program's own.
 
     pyzmq's exit handler ends its thread for buffers that were not copied. Sending then fails,
-    or aborts the process. As an older finalizer, that handler runs after the newer ones.
+    or aborts the process. So this moves that handler to the very end.
     """
     from zmq.utils.garbage import gc  # which registers the handler
 
     if handler := getattr(gc, "_atexit", None):  # a private name
         atexit.unregister(handler)
-        weakref.finalize(gc, handler)
+        call_after_exit_hooks(handler)
 
 
 def send_frames(socket: zmq.Socket[bytes], frames: Sequence[WireFrame], flags: int = 0) -> None:

@@ -21,6 +21,7 @@ from parallelz.transport.addresses import needs_ipv6, urls_to_try
 from parallelz.transport.endpoint import Endpoint
 from parallelz.transport.frames import (
     NO_WAIT,
+    allow_sending_at_exit,
     has_arrivals,
     link_socket,
     read_monitor,
@@ -149,6 +150,7 @@ class ZmqClient:
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
+        allow_sending_at_exit()
         self._has_keys = bool(endpoint.server_key)
         self._attempts = Attempts([*urls_to_try(endpoint.urls)], time.monotonic())
         # The result of the last poll, so that the next `receive` need not poll again.

@@ -1,0 +1,26 @@
+"""Calls a function at exit, after all `atexit` hooks, even those that were registered first."""
+
+from __future__ import annotations
+
+import atexit
+from collections.abc import Callable
+
+
+class _LastHook:
+    """Acts when `atexit` drops it, which CPython does after it has called all hooks."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function = function
+        self._is_exiting = False  # a fork drops inherited hooks without calling them
+
+    def __call__(self) -> None:
+        self._is_exiting = True
+
+    def __del__(self) -> None:
+        if self._is_exiting:
+            self._function()
+
+
+def call_after_exit_hooks(function: Callable[[], object]) -> None:
+    """Call a function when the program's exit hooks have run, while threads still can."""
+    atexit.register(_LastHook(function))
