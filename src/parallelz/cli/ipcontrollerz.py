@@ -97,12 +97,14 @@ def run(args: argparse.Namespace) -> int:
 def _run_launched(args: argparse.Namespace, profile_dir: Path) -> int:
     """Run the controller, unless its cluster was stopped or replaced meanwhile."""
     from parallelz.launch import cluster_file
+    from parallelz.transport.controller_pids import note_pids
 
     which = {"socket_dir": args.socket_dir, "owner_pid": args.parent_pid}
     status, has_crashed = common.DONE, True
     try:
         if not is_orphan(args.parent_pid):
             cluster_file.join_launched(profile_dir, args.cluster_id, **which)
+            note_pids(Path(args.socket_dir))
             status = _serve(args, profile_dir, args.options)
         has_crashed = False
         return status

@@ -247,6 +247,10 @@ class Inbox:
         wanted = list(self._ledger.wanted_replies.values())
         return [message for message in wanted if isinstance(message, FOLLOWING) == is_following]
 
+    def give_up(self, reason: str) -> None:
+        """End all tasks as lost, because the controller has gone without a word."""
+        self._lose(reason, is_last=True)
+
     def _lose(self, reason: str, *, is_last: bool = False) -> None:
         """Record that the controller is gone; if `is_last`, end all tasks as lost."""
         self.pump.is_abandoned = True

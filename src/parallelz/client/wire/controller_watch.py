@@ -1,0 +1,44 @@
+"""Ends a client's wait for a controller that no process is left to restart."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from pathlib import Path
+
+from parallelz.transport.controller_pids import have_ended
+
+CHECK_PERIOD_S = 10.0  # by then, a standby has replaced both a watcher and its controller
+NO_RESTART = (
+    "the controller has ended: it was killed or has crashed, and the process that would restart"
+    " it is gone, too. Run `ipclusterz stop`, and start the cluster again"
+)
+
+
+class ControllerWatch:
+    """Checks during an outage whether the controller can come back.
+
+    Parameters
+    ----------
+    runtime_dir
+        The cluster's directory on this host. None: the controller runs on another one.
+    give_up
+        Is called with the reason.
+    """
+
+    def __init__(self, runtime_dir: Path | None, give_up: Callable[[str], None]) -> None:
+        self._runtime_dir = runtime_dir
+        self._give_up = give_up
+        self._due_s = math.inf
+
+    def tick(self, now_s: float, *, is_awaited: bool) -> float:
+        """Check if that is due; return when to call this again."""
+        if not is_awaited or self._runtime_dir is None:
+            self._due_s = math.inf
+        elif self._due_s == math.inf:
+            self._due_s = now_s + CHECK_PERIOD_S
+        elif now_s >= self._due_s:
+            self._due_s = now_s + CHECK_PERIOD_S
+            if have_ended(self._runtime_dir):
+                self._give_up(NO_RESTART)
+        return self._due_s
