@@ -10,9 +10,9 @@ from helpers_planner import GB, Play
 from msgspec.structs import replace
 
 from parallelz.core.events import EndBatch, RecallTasks, Tick
-from parallelz.core.throttles import BYSTANDER_S, WARNING_DELAY_S
+from parallelz.core.throttles import OTHERS_WAIT_S, WARNING_DELAY_S
 from parallelz.ids import task_id_of
-from parallelz.protocol.messages import EngineDied, EnginesMeasured, RunMeanwhile, Usage
+from parallelz.protocol.messages import EngineDied, RunMeanwhile
 from parallelz.protocol.outputs import Outputs
 
 
@@ -23,6 +23,14 @@ def kill(play, number, size=10 * GB):
     actions = play(EngineDied(session_id, "killed", count, killed_bytes=size))
     play.join(1, engine.info.peer.host)
     return actions
+
+
+def tick_until(play, is_done):
+    """Let the core's own timers fire, of which it needs only a few."""
+    for _ in range(5):
+        if not is_done():
+            play.now_s = play.core.next_deadline_s()
+            play(Tick(), NOBODY)
 
 
 def error_in(actions):
@@ -68,9 +76,8 @@ def test_the_warning_does_not_wait_for_long_tasks():
     play = Play(4)
     play.submit(4)
     kill(play, 0)
-    play.now_s = play.core.next_deadline_s()
+    tick_until(play, lambda: play.warnings)
     assert play.now_s == pytest.approx(WARNING_DELAY_S, abs=1)
-    play(Tick(), NOBODY)
     assert 'memory="17.6GB"' in play.warnings[0]  # four did not fit into 64 GB
 
 
@@ -129,17 +136,40 @@ def test_tasks_that_are_queued_on_engines_come_back():
     assert any(isinstance(action, RecallTasks) for action in kill(play, 1))
 
 
-@pytest.mark.parametrize(("size", "is_awaited"), [(GB // 100, False), (30 * GB, True)])
-def test_the_retry_does_not_wait_for_a_listener_that_never_ends(size, is_awaited):
-    play = Play(3, available_bytes=60 * GB)
-    play.submit(function="listen")
-    play.submit(retries=1)
+def beside_a_server():
+    """Return a cluster in which task 1 was killed beside task 0, and its retry has started."""
+    play = Play(3)
+    play.submit(function="serve")
+    play.submit(3, retries=1)
     kill(play, 1)
-    assert play.core.next_deadline_s() < 2
-    play.now_s += BYSTANDER_S
-    listener = engine_session(play.running[0])
-    play(EnginesMeasured({listener: Usage(0, size)}, 60 * GB - size, {listener: size}))
-    assert (1 not in play.running) == is_awaited
+    play.finish(2)
+    assert list(play.running) == [0]
+    tick_until(play, lambda: 1 in play.running)
+    assert play.now_s == pytest.approx(OTHERS_WAIT_S, abs=1)
+    assert list(play.running) == [0, 1]
+    return play
+
+
+def test_the_retry_waits_only_briefly_for_a_task_of_another_function():
+    play = beside_a_server()
+    assert play.core.next_deadline_s() is None
+    play.finish(1)
+    assert list(play.running) == [0, 3]
+
+
+def test_a_retry_that_dies_beside_another_function_is_not_called_too_large():
+    play = beside_a_server()
+    assert "beside tasks of other functions" in error_in(kill(play, 1))
+    assert list(play.running) == [0, 3]
+
+
+def test_the_retry_waits_for_its_own_function_however_long_that_takes():
+    play = Play(3)
+    play.submit(2, retries=1)
+    kill(play, 0)
+    play.now_s += 100 * OTHERS_WAIT_S
+    play(Tick(), NOBODY)
+    assert list(play.running) == [1]
 
 
 def test_a_task_that_waits_for_subtasks_does_not_count():

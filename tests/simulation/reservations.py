@@ -60,7 +60,10 @@ def _crowding(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str
     planner, key_of = scheduler.board.planner, scheduler.roster.key_of
     host = planner.hosts.of[engine.id]
     here = [t for each in host.engines.values() for t in each.placed if not t.is_direct]
-    if len(here) > 1 and any(each.runs_alone for each in here):
+    rivals = [each for each in here if each is not task]
+    if task.runs_alone and scheduler.board.now_s >= planner.throttles.others_until_s:
+        rivals = [each for each in rivals if each.runs_alone or key_of(each) == key_of(task)]
+    if rivals and any(each.runs_alone for each in here):
         yield f"with {task.id}, the retry of a task that ran out of memory is not alone: {here}"
     limit = planner.throttles.limit(key_of(task), host)
     count = len({each.engine_id for each in here if key_of(each) == key_of(task)})

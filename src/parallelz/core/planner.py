@@ -406,7 +406,7 @@ class Planner:
                 continue
             tasks = [*host.booked, task, *([claim.task] if claim and kept else [])]
             left_count = len(idle) - 1 - host.owed_count(tasks)
-            if task.runs_alone:  # bystanders keep their engines
+            if task.runs_alone:  # tasks of other functions keep their engines
                 left_count = -1 if kept else 0
             count = left_count if options_of(task).core_count else -left_count
             if left_count >= 0 and count < best_count:
@@ -420,8 +420,7 @@ class Planner:
         task = choice.task
         if self.throttles.is_full(choice.lane.needs.function, host):
             return False
-        if task.runs_alone and not self.throttles.is_clear_for(task, host):
-            self.headroom.must_wait(host, choice.now_s)  # a measurement may find bystanders
+        if task.runs_alone and not self.throttles.is_clear_for(task, host, choice.now_s):
             return False
         is_shared = options_of(task).memory_bytes and host.reserved_bytes
         if is_shared and self.headroom.must_wait(host, choice.now_s):

@@ -1,8 +1,11 @@
 """Runs fewer tasks of a function at once after the kernel has killed one for lack of memory.
 
 If k of them were running on that host, it then runs at most k - 1, and at least one. This
-*throttle* lasts until no task of the function is queued or running. The victim's retry runs
-alone. A task that is killed alone is too large, and says nothing about the others.
+*throttle* lasts until no task of the function is queued or running. A task that is killed
+alone is too large, and says nothing about the others.
+
+No task starts beside the victim's retry, which waits for the running tasks of its function. It
+waits only briefly for those of other functions, because a server or a listener never ends.
 
 A victim has not reached its full size. So the warning, which recommends a value for `memory`,
 waits a while for a task that finishes.
@@ -28,11 +31,11 @@ from parallelz.protocol.states import MEMORY_REMEDY
 REPORT_S = 2.0  # a task that has ended so recently may have been running at the kill
 WARNING_DELAY_S = 30.0
 MARGIN = 1.1  # of the recommended size
-BYSTANDER_S = 10.0
-BYSTANDER_SHARE = 0.02  # of the host's memory
+OTHERS_WAIT_S = 10.0  # after a kill, for tasks of other functions
 REMEMBERED_COUNT_MAX = 1024
 
 TOO_LARGE = "Make the task smaller, free memory in your program, or use a larger host or job"
+OTHERS_REMEDY = "Submit it when they have finished, or make it smaller"
 
 
 @dataclass(slots=True)
@@ -54,35 +57,42 @@ class Throttles:
         self._hosts = hosts
         self.by_function: dict[str, Throttle] = {}
         self._killed_s: LRU[HostKey, float] = LRU(REMEMBERED_COUNT_MAX)
+        self.others_until_s = -math.inf  # until then, retries wait for other functions, too
         self._warned: LRU[tuple[SessionId, str], None] = LRU(REMEMBERED_COUNT_MAX)
 
     @property
     def due_s(self) -> float:
-        """When `settle` has a warning to give."""
-        return min((each.warn_s for each in self.by_function.values()), default=math.inf)
+        """When `settle` has a warning to give, or retries stop waiting for other functions."""
+        warn_s = min((each.warn_s for each in self.by_function.values()), default=math.inf)
+        return min(warn_s, self.others_until_s) if self.others_until_s > -math.inf else warn_s
 
     # -- learning --------------------------------------------------------------------------
 
     def note_kill(self, task: Batch, engine: Engine, task_bytes: int, now_s: float) -> str:
         """Record the kill of a task that is still placed; return the explanation for users."""
         host = self._hosts.of[engine.id]
-        was_alone = self._was_alone(task, engine, now_s)
+        was_alone = self._was_alone(engine, now_s)
+        others = (other for other in host.engines.values() if other is not engine)
+        has_passed_others = task.runs_alone and any(other.placed.count for other in others)
         self._killed_s.put(host.key, now_s)
-        if not task.is_direct and not was_alone:
+        self.others_until_s = now_s + OTHERS_WAIT_S
+        if not (task.is_direct or was_alone or has_passed_others):
             self._lower(task, host, task_bytes, now_s)
         sizes = f"had reached {size_text(task_bytes)}"
         if host.memory_bytes < math.inf:
             sizes += f", and the limit for all processes is {size_text(int(host.memory_bytes))}"
         if was_alone:
             return f"The task ran alone, so it is too large: it {sizes}. {TOO_LARGE}"
+        if has_passed_others:
+            return f"The task ran beside tasks of other functions. It {sizes}. {OTHERS_REMEDY}"
         remedy = "Use fewer engines at once" if task.is_direct else MEMORY_REMEDY
         return f"The task ran beside others. It {sizes}. {remedy}"
 
-    def _was_alone(self, task: Batch, engine: Engine, now_s: float) -> bool:
+    def _was_alone(self, engine: Engine, now_s: float) -> bool:
         host = self._hosts.of[engine.id]
         since_s = max(engine.since_s, now_s - REPORT_S)
         return self._killed_s.get(host.key, -math.inf) <= since_s and all(
-            other.since_s <= since_s and self._leaves_alone(other, task)
+            other.since_s <= since_s and other.current is None
             for other in host.engines.values()
             if other is not engine
         )
@@ -117,6 +127,8 @@ class Throttles:
         """End the throttles of functions without tasks; return the warnings that are due."""
         warnings: list[Warn] = []
         roster = self._roster
+        if now_s >= self.others_until_s:
+            self.others_until_s = -math.inf  # it is no longer due
         queued = {lane.needs.function for lane in roster.planned if lane.queue.count}
         for function, throttle in list(self.by_function.items()):
             is_over = not (function in queued or self._count(function, roster.engines.values()))
@@ -145,26 +157,13 @@ class Throttles:
         key_of = self._roster.key_of
         return sum(function in map(key_of, engine.placed) for engine in engines)
 
-    def is_clear_for(self, task: Batch, host: Host) -> bool:
-        """Return whether a task would have the memory of a host to itself."""
-        return all(self._leaves_alone(engine, task) for engine in host.engines.values())
-
-    def _leaves_alone(self, engine: Engine, task: Batch) -> bool:
-        """Return whether an engine is idle, or has long run other work that needs no memory.
-
-        Such a bystander may never end: it may write what the other tasks put into a queue.
-        """
-        if (other := engine.current) is None:
-            return True
-        host = self._hosts.of[engine.id]
-        usage = host.usage.get(engine.id)
-        return (
-            usage is not None
-            and usage.task_bytes < BYSTANDER_SHARE * host.memory_bytes
-            and host.measured_s >= engine.since_s + BYSTANDER_S
-            and not other.runs_alone
-            and self._roster.key_of(other) != self._roster.key_of(task)
-        )
+    def is_clear_for(self, task: Batch, host: Host, now_s: float) -> bool:
+        """Return whether the retry of a victim may start on a host."""
+        placed = [other for engine in host.engines.values() for other in engine.placed]
+        if now_s < self.others_until_s:
+            return not placed
+        key_of = self._roster.key_of
+        return not any(other.runs_alone or key_of(other) == key_of(task) for other in placed)
 
     def why_waiting(self, task: Batch, hosts: list[Host]) -> str:
         """Return how a kill keeps a ready task off these hosts; "" if it does not."""
