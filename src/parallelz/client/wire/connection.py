@@ -23,6 +23,7 @@ import msgspec
 from parallelz.client.wire.backpressure import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.closing import close_all, exit_handler
+from parallelz.client.wire.controller_watch import ControllerWatch
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.memory import IdleMemory
@@ -91,7 +92,6 @@ from parallelz.system.gc_pause import collection_paused
 from parallelz.system.lending import lenders
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.endpoint import endpoint_for
-from parallelz.transport.frames import allow_sending_at_exit
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.pool import PACKED_BYTES, Pool
 from parallelz.transport.sockets import new_client_id
@@ -212,7 +212,6 @@ class Connection:
         self.initializers = self.definitions.initializers
         self._seen = Seen(self.ledger)
         self._start_pump(self._link("bulk"), self._link("control"))
-        allow_sending_at_exit()
         # Nothing here refers to this object, so a client that is dropped gets closed.
         self._finalizer = weakref.finalize(
             self, close_all, self.pump, self.receipts, self.callbacks, self._sharing, tunnel
@@ -242,10 +241,17 @@ class Connection:
         control.is_repeated = False  # unanswered requests are repeated instead
         self.held = held = inbox.held
         sharing, memory, awaited = self._sharing, IdleMemory(), self.ledger.awaited
+        watch = ControllerWatch(endpoint_for(self.info).runtime_dir, inbox.give_up)
 
         def tick(now_s: float) -> float:
             ended_count = registration.next_number - len(awaited)
-            return min(sharing.tick(now_s), held.tick(now_s), memory.tick(now_s, ended_count))
+            is_awaited = control.welcome is None and not inbox.pump.is_abandoned
+            return min(
+                sharing.tick(now_s),
+                held.tick(now_s),
+                memory.tick(now_s, ended_count),
+                watch.tick(now_s, is_awaited=is_awaited),
+            )
 
         self.pump = held.pump = Pump(bulk, control, inbox.handle, tick, waiting)
         self.at_close.append(held.finish)
