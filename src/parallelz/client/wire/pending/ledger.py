@@ -220,13 +220,14 @@ class Ledger:
 
     def welcome(self, welcome: Welcome, *, is_control: bool) -> None:
         """Record that a link is open, and which engines are present."""
-        self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
         if is_control:
             present = {engine.engine_id for engine in welcome.engines}
             for engine_id in [e for e in self.engines if e not in present]:
                 self._leave(engine_id, "it left while the controller was out of reach")
             for engine in welcome.engines:
                 self._join(engine)
+        # Last, because another thread may return from `Client()` as soon as it sees this.
+        self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
 
     def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
         """Store the end of a task, if it is awaited."""
