@@ -445,9 +445,7 @@ def test_a_backlog_is_written_in_transactions_that_a_slow_server_can_finish(url:
     with closing(Recorder(lambda: PostgresStore(url, SIGNER), RUN)) as made:
         assert made.handle([StoreRecords([*map(encode, records)])], 0.0) == []
     with psycopg.connect(url) as db:
-        ended = (
-            "SELECT count(*) FROM parallelz.task_rows WHERE status = 'ok' GROUP BY xmin::text"
-        )
+        ended = "SELECT count(*) FROM parallelz.tasks WHERE status = 'ok' GROUP BY xmin::text"
         assert db.execute(ended).fetchall() == [(4,)] * 3
 
 
