@@ -1,6 +1,7 @@
 """A map drops no item and no keyword without a word."""
 
 import itertools
+from concurrent.futures import as_completed
 from functools import partial
 
 import pytest
@@ -53,3 +54,10 @@ def test_tab_hides_internals_which_still_exist(lv):
     assert {"marked", "map_parts"}.isdisjoint(dir(lv))
     assert lv.marked(None, None) is lv
     assert "get_or_cancel" not in dir(lv.apply_async(abs, 1))
+
+
+def test_as_completed_of_a_map_names_what_works(lv):
+    result = lv.map_async(abs, [-1, -2])
+    with pytest.raises(TypeError, match="ordered=False"):
+        list(as_completed(result))
+    assert {each.result() for each in as_completed(result.split())} == {1, 2}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import operator
+import sys
 from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
@@ -152,6 +153,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
 
     def __iter__(self) -> Iterator[R]:
         """Yield each item as soon as it arrives; raise the error of a task in its place."""
+        if sys._getframe(1).f_globals.get("__name__") == "concurrent.futures._base":
+            raise TypeError(  # it would take the values for futures
+                "as_completed and wait need futures, and a map yields values. To get those as"
+                " they finish, iterate over map_async(..., ordered=False). For a future of each"
+                " task, pass result.split()"
+            )
         values: Iterator[ResultValue] = (
             self._in_order() if self._is_ordered else map(self._item, self._as_they_end())
         )
