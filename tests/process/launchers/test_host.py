@@ -321,7 +321,7 @@ def on_laptop(centre: Centre, program: str) -> str:
     if subprocess.run(["unshare", "--mount", "true"], check=False).returncode:
         pytest.skip("this user cannot hide a directory")
     script = 'mount -t tmpfs none "$0"; cd "$0"; printf %s "$2" >main.py; exec "$1" main.py'
-    program = program.replace("me@login", HOST).replace("n=64", "n=2")
+    program = program.replace("me@login", HOST).replace("n_max=16", "n_max=2")
     return output_of(
         "unshare", "--mount", "sh", "-ec", script, str(centre.home), sys.executable, program
     )
@@ -331,7 +331,7 @@ def test_the_tutorial_runs_without_shared_files(centre: Centre, slurm: Slurm) ->
     evening, morning, later, _ = re.findall(r"(?s)```python\n(.*?)```", TUTORIAL.read_text())
     centre.configure(NO_QUEUE_NOTICE)
     assert on_laptop(centre, evening) == ""
-    assert slurm.run("squeue", "-h", "-o", "%T") == "RUNNING"
+    wait_until(lambda: slurm.run("squeue", "-h", "-o", "%T") == "RUNNING")
     assert "328350\n" in on_laptop(centre, morning)
     wait_until(lambda: not slurm.run("squeue", "-h") and not centre.is_running())
     assert "328350\n" in on_laptop(centre, later)
