@@ -75,6 +75,7 @@ class Autoscaler:
         self._expected_count = demand.count_min or sum(each.n for each in inherited.values())
         self._is_unheard = bool(inherited)  # no engine was seen since the latest start
         self._trouble = ""  # why that is so, or why the start has failed
+        self._had_engines = False  # at the last poll
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
         self._backoff = Backoff()
         self._paused_until_s = -math.inf
@@ -127,6 +128,9 @@ class Autoscaler:
         sets = self._engine_sets
         if any(each.is_queued or each.is_pending for each in sets.by_id().values()):
             self._expected_by_s = now_s + settings.START_TIMEOUT_S
+        if self._had_engines and not overview.engines:
+            self._expect_end()
+        self._had_engines = bool(overview.engines)
         if overview.engines:
             self._is_unheard, self._trouble = False, ""
         elif self._is_unheard and now_s >= self._expected_by_s and not self._trouble:
@@ -134,6 +138,13 @@ class Autoscaler:
             self._trouble = shortfalls or sets.why_waiting() or sets.why_silent()
             if self._trouble:
                 logger.warning("! no engine has joined yet: %s", self._trouble)
+
+    def _expect_end(self) -> None:
+        """Ask the batch system soon, because jobs end with their last engine."""
+        from parallelz.launch.batch.engines import JobEngines
+
+        if isinstance(self._sample, JobEngines):
+            self._sample.queue.hurry()
 
     def _is_growing(self, count: int, now_s: float) -> bool:
         """Return whether engines that were started may still join."""
