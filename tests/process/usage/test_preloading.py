@@ -204,6 +204,12 @@ def test_engines_start_without_a_library_that_fails(
         assert "cannot preload fake_library" in cluster.engine_set.log.read_text()
 
 
+def test_a_library_may_have_a_seeded_generator(new_cluster, install_fake_library):
+    install_fake_library("import random; default_argument = random.Random(0)")
+    with new_cluster() as rc:
+        assert loaded(rc[0], "fake_library")
+
+
 def test_a_file_with_the_name_of_a_library_is_not_run(
     new_cluster, install_fake_library, tmp_path
 ):
@@ -253,7 +259,24 @@ USES = {
 }
 
 
+SUBPACKAGES = {
+    "numpy": "fft ma polynomial random testing",
+    "scipy": "fft integrate interpolate io ndimage optimize signal sparse spatial stats",
+    "pyarrow": "compute dataset feather parquet",
+    "pandas": "api.extensions plotting testing",
+    "xarray": "backends plot",
+    "sklearn": "datasets decomposition ensemble inspection linear_model manifold metrics"
+    " model_selection neural_network pipeline svm",
+    "skimage": "color feature io measure morphology restoration segmentation transform",
+    "statsmodels": "formula.api stats.api tsa.api",
+    "networkx": "algorithms.community",
+    "astropy": "convolution coordinates cosmology io.fits modeling stats table time"
+    " timeseries wcs",
+}
+
+
 def test_all_libraries_are_tested():
+    assert tuple(SUBPACKAGES) == LIBRARIES
     assert tuple(name.partition(".")[0] for name in USES) == LIBRARIES
 
 
@@ -263,11 +286,15 @@ def test_a_library_computes_in_a_fork_with_threads(new_cluster, monkeypatch, nam
     pytest.importorskip(name)
     package = name.partition(".")[0]
     monkeypatch.setattr(choice, "LIBRARIES", (package,))
+    popular = [f"{package}.{each}" for each in SUBPACKAGES[package].split()]
+    packages = [each for each in popular if hasattr(importlib.import_module(each), "__path__")]
 
     def compute():
         a = np.random.default_rng(0).random((300, 300))
         return eval(use, {"m": importlib.import_module(name), "a": a})
 
-    with new_cluster(threads=4) as rc:
-        assert loaded(rc[0], package)
+    cluster = new_cluster(threads=4, engine_timeout=240)
+    with cluster as rc:
+        assert loaded(rc[0], package), cluster.engine_set.log.read_text()
+        assert [each for each in packages if not loaded(rc[0], each)] == []
         assert rc[0].apply_sync(compute) == pytest.approx(compute())

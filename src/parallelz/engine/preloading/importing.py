@@ -48,7 +48,6 @@ def without_own_modules() -> Iterator[None]:
 @contextlib.contextmanager
 def checked_for_forks() -> Iterator[None]:
     """Raise NotShareable if the imports in the block make forks wrong or unsafe."""
-    gc.freeze()  # so that `gc.get_objects` returns only new objects
     descriptors = open_descriptors()
     with _without_slot():
         yield
@@ -56,6 +55,17 @@ def checked_for_forks() -> Iterator[None]:
         raise NotShareable("an import starts threads")
     if open_descriptors() - descriptors:
         raise NotShareable("an import leaves a file or a connection open")
+
+
+@contextlib.contextmanager
+def without_new_generators() -> Iterator[None]:
+    """Raise NotShareable if the block creates a random generator.
+
+    The `choice.LIBRARIES` need no such check. scikit-learn creates one, but only as the default
+    of an internal argument that its estimators always pass.
+    """
+    gc.freeze()  # so that `gc.get_objects` returns only new objects
+    yield
     if _has_new_generator():
         gc.collect()  # only now, because it is slow
         if _has_new_generator():

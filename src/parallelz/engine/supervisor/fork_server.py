@@ -29,7 +29,7 @@ from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.preloading import importing
-from parallelz.engine.preloading.choice import shared_modules
+from parallelz.engine.preloading.choice import is_library, shared_modules
 from parallelz.engine.preloading.search_path import watch_search_path
 from parallelz.engine.preloading.variables import watch_variables
 from parallelz.engine.runtime import hints
@@ -253,7 +253,7 @@ class _Server:
             with collection_paused():
                 with importing.checked_for_forks():
                     # First, because they may set variables before they import a library.
-                    self._import_each(named, import_named)
+                    self._import_each(named, _import_checked)
                     with importing.without_own_modules():
                         self._import_each(libraries, importing.import_library)
                 gc.freeze()  # otherwise each engine's collector would copy these pages
@@ -311,3 +311,9 @@ class _Server:
         )
         slot, started = Slot(request.variables), CrashLog(started_fd)
         become_engine(plan, slot, request.session_id, self._alive_fd, started, output_files)
+
+
+def _import_checked(name: str) -> None:
+    """Import a module that the user has named."""
+    with contextlib.nullcontext() if is_library(name) else importing.without_new_generators():
+        import_named(name)
