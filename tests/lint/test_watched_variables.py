@@ -133,7 +133,7 @@ def test_other_sequences_stay_as_they_are() -> None:
         assert watching_variables(each, len) is each
 
 
-def test_the_object_of_a_method_and_the_arguments_of_a_partial_are_watched() -> None:
+def test_the_object_of_a_method_is_watched() -> None:
     class Sweep:
         def jobs(self, name):
             for number in range(3):
@@ -148,10 +148,16 @@ def test_the_object_of_a_method_and_the_arguments_of_a_partial_are_watched() -> 
     sweep.scale = sweep.progress = 9
     with warnings.catch_warnings(action="error"):
         list(watching_variables(sweep.jobs("progress"), sweep.__call__))
-    for function in (sweep, sweep.__call__, partial(Sweep.__call__, sweep)):
+    for function in (sweep, sweep.__call__):
         sweep.scale = 9
-        with pytest.warns(UserWarning, match="^(self.scale|an argument of the partial) has"):
+        with pytest.warns(UserWarning, match=r"^self\.scale has"):
             list(watching_variables(sweep.jobs("scale"), function))
+
+
+def test_a_generator_may_fill_a_memo_in_the_arguments_of_a_partial() -> None:
+    settings = {}
+    names = (settings.setdefault("skipped", "a") for _ in range(3))
+    assert list(watching_variables(names, partial(print, settings))) == ["a"] * 3
 
 
 def test_a_change_of_one_cell_of_a_large_table_causes_a_warning() -> None:

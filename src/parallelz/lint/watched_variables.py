@@ -41,10 +41,7 @@ class WatchedVariables:
         self._add(function)
         for each in carried:
             owner = each.__self__ if type(each) is MethodType else each
-            if type(each) is partial:
-                arguments = CellType((*each.args, *each.keywords.values()))
-                self._watch("an argument of the partial", partial(_value_in, arguments))
-            elif is_sent_by_value(type(owner)):
+            if is_sent_by_value(type(owner)):
                 state = getattr(owner, "__dict__", {})
                 for name in self._words.intersection(state):
                     self._watch(f"self.{name}", partial(state.get, name))
