@@ -30,7 +30,6 @@ from parallelz.serialize.by_value.inherited import (
     comparing,
     has_variable,
     reference,
-    script_globals,
 )
 from parallelz.serialize.functions.definitions import (
     Definition,
@@ -40,6 +39,7 @@ from parallelz.serialize.functions.definitions import (
 )
 from parallelz.serialize.functions.initializers import LINKS, given_to
 from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.script import script_globals
 from parallelz.serialize.mutable_members import is_mutable
 from parallelz.serialize.payload import PLAIN, Call, Payload, dump
 from parallelz.serialize.writable_arrays import wanting_writable
@@ -173,6 +173,8 @@ def add_step(
     if not isinstance(function, Definition):  # otherwise it is a built-in task, such as push
         state = state_of_step(definition, pickled)
         origin = Origin(function, call, state)
+        if steps is not connection.initializers:
+            connection.linter.check_pool(definition.name, function, state)
         if _is_inherited(connection, function):
             origin = origin._replace(
                 digest=partial(_inherited_state, connection, origin, state)

@@ -28,6 +28,7 @@ from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_part
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.reducers.shared import is_reseeded
 from parallelz.serialize.reducers.table import is_copied_generator
 
 _DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
@@ -145,6 +146,8 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
     waiting = [_Path(Found(name, value, None), (), ())]
     seen = {id(value)}
     for (name, value, sampler), holders, attributes in waiting:
+        if is_reseeded(value):
+            continue
         if is_copied_generator(value):
             source = value if sampler is None else sampler
             yield _Path(Found(name, value, source), holders, attributes)

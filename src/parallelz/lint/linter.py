@@ -6,16 +6,20 @@ Nothing here raises an error of its own, unless the user's filters turn a warnin
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import chain, islice
 from types import FunctionType
-from typing import TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
+from parallelz.ids import Digest
 from parallelz.lint import copied_rng
 from parallelz.lint.guard import guarded
 from parallelz.lint.module_values import ModuleVariables, Watch, values_read_by
 from parallelz.lint.name_conflicts import NameConflicts
 from parallelz.lint.repeated_rng import SentGenerators
+from parallelz.lint.surroundings import Surroundings, parts_set_by, parts_set_with
 from parallelz.lint.watched_variables import WatchedVariables
+from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.pickler import PickledFunction, pickled_functions
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition
@@ -27,8 +31,14 @@ from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
+if TYPE_CHECKING:
+    from parallelz.lint.reused_modules import ReusedModules
+
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
+
+LOOKS_PER_S = 100
+"""Further calls within a second do not look at the program's directory and environment."""
 
 
 class Linter:
@@ -38,6 +48,10 @@ class Linter:
         self._conflicts = NameConflicts(names)
         self._generators = SentGenerators()
         self._modules = ModuleVariables()
+        self._names = names
+        self._surroundings = Surroundings()
+        self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
+        self._looks_left, self._renewal_s = 0, 0.0
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
         """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
@@ -67,6 +81,35 @@ class Linter:
             yield from copied_rng.check_values(name, copied_rng.held_by(function), function)
             values = list(values_read_by(function)) if user_modules.current().sources else []
         yield from self._modules.check(function, definition.digest, values)
+
+    def check_surroundings(
+        self, function: object, definition: Definition, now_s: float
+    ) -> None:
+        """Check the directory and the environment before a call, unless it is one of many."""
+        parts = self._parts_set.get(definition.digest)
+        if now_s > self._renewal_s:
+            self._looks_left, self._renewal_s = LOOKS_PER_S, now_s + 1
+        self._looks_left -= 1
+        if self._looks_left < 0 and parts is not None and not parts:
+            return
+        if parts is None:
+            if len(self._parts_set) >= DEFINITIONS_MAX:
+                self._parts_set.clear()
+            parts = self._parts_set[definition.digest] = {*guarded(parts_set_by, function)}
+        if words := self._names.words_of_cells:
+            self._names.words_of_cells = set()
+            self._surroundings.note_set(parts_set_with(words))
+        _warn(guarded(self._surroundings.check, definition.name, function, parts))
+
+    def check_pool(self, name: str, initializer: object, state: Digest) -> None:
+        """Check the initializer of a pool that shares its engines with earlier pools."""
+        _warn(guarded(self._reused.check, name, initializer, state))
+
+    @cached_property
+    def _reused(self) -> ReusedModules:
+        from parallelz.lint.reused_modules import ReusedModules  # few programs need it
+
+        return ReusedModules()
 
     def is_outdated(self, definition: Definition) -> bool:
         """Return whether a module has changed since `check_function`. Any thread may ask."""

@@ -13,7 +13,6 @@ import ast
 import enum
 import functools
 import itertools
-import linecache
 import sys
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from types import FunctionType, MethodType, ModuleType
@@ -31,13 +30,13 @@ from parallelz.lint.module_constants import (
 from parallelz.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value import inherited
-from parallelz.serialize.by_value.inherited import script_globals
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, walk
 from parallelz.serialize.bytecode import CHANGING_METHODS, facts_of
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.inspection import globals_of, goes_by_value, is_importable
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import tree_of
+from parallelz.serialize.modules.script import cells, script_globals, script_texts
 from parallelz.serialize.modules.user_modules import UserModules, is_own
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.table import MAIN_MODULES
@@ -305,16 +304,10 @@ def _constants_among(own: UserModules, module: str) -> Mapping[str, Constant]:
 # -- what a script or notebook changes in them, by its source --------------------------
 
 
-def cells() -> list[str]:
-    """Return the cells that have run; none in a script."""
-    found = vars(sys.modules["__main__"]).get("_ih")
-    return found if type(found) is list else []
-
-
 def changes_of_script(run_there: Container[tuple[str, str]]) -> set[Change]:
     """Return what the script may change, unless these functions change it on engines, too."""
     names = script_globals()
-    texts = cells() or ["".join(linecache.getlines(str(names.get("__file__"))))]
+    texts = script_texts()
     here, there = set[Change](), set[Change]()
     for owner, path, is_changed in {use for text in texts for use in _uses_in(text)}:
         found = there if (names.get("__name__"), owner) in run_there else here

@@ -28,6 +28,11 @@ from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import clip, printable, repr_of, text_of
 from parallelz.serialize import payload
+from parallelz.serialize.modules.missing_imports import (
+    imported_packages,
+    may_lack_import,
+    note_on_imports,
+)
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.native import OS_ERRORS, NamedErrno, is_errno
@@ -42,6 +47,7 @@ READ_ONLY_HINT = (
 UNSEEN_HINT = (
     "To fill an array of your program, return the values; it does not see what tasks change."
 )
+_PACKAGES = "_parallelz_packages"  # an attribute of some errors while they travel
 _NUMBA_REFUSES = re.compile(
     r"(Cannot modify|Cannot unify|No matching definition for) .*readonly array\("
 )
@@ -112,6 +118,9 @@ def rebuild(
             loaded = payload.load(data, frames)
             assert isinstance(loaded, ExceptionState)
             state = loaded
+            packages = state.attributes.pop(_PACKAGES, None)
+            if isinstance(packages, str) and (note := note_on_imports(packages)):
+                text += f"{note}\n"
         except (Exception, SystemExit) as cause:  # noqa: BLE001 - runs the code of the user's classes
             text += (
                 f"\n(The {error.ename} cannot be created here, so this is only its text: "
@@ -174,6 +183,8 @@ def _pickle(error: BaseException) -> Payload | None:
         return None
     try:
         state = _chained_state(error, {id(error)})
+        if may_lack_import(error):
+            state.attributes[_PACKAGES] = imported_packages()
         try:
             return payload.dump(state)
         except BaseException:  # noqa: BLE001 - the user's __reduce__ may raise SystemExit

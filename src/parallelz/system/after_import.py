@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-_calls: dict[str, Callable[[], object]] = {}  # by module
+_calls: dict[str, dict[str, Callable[[], object]]] = {}  # by module, and by their own module
 
 
 class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
@@ -28,7 +28,8 @@ class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
             def execute_and_call(module: ModuleType) -> None:
                 execute(module)
                 if module.__name__ == fullname:  # a loader may load several modules
-                    _calls[fullname]()
+                    for function in [*_calls[fullname].values()]:
+                        function()
 
             spec.loader.exec_module = execute_and_call  # type: ignore[method-assign]
         return spec
@@ -38,11 +39,12 @@ _finder = _Finder()
 
 
 def call_after_import(name: str, function: Callable[[], object], *, now: bool = False) -> None:
-    """Call a function after each import of this dotted name, instead of the earlier one.
+    """Call a function after each import of this dotted name.
 
-    With `now`, it is also called at once if the module is imported already.
+    It replaces an earlier function from the same module. With `now`, it is also called at once
+    if the module is imported already.
     """
-    _calls[name] = function
+    _calls.setdefault(name, {})[getattr(function, "func", function).__module__] = function
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
     if now and name in sys.modules:

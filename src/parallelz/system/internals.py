@@ -16,7 +16,7 @@ import importlib
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import SimpleNamespace
 from typing import Any
 
@@ -172,6 +172,14 @@ def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
     """Return the random generators of `tempfile`'s objects among these. Fallback: none."""
     kind = getattr(_module("tempfile"), "_RandomNameSequence", None)
     return [vars(each).get("_rng") for each in objects if type(each) is kind]
+
+
+# -- os --------------------------------------------------------------------------------
+
+
+def raw_environment() -> Mapping[Any, Any]:
+    """Return `os.environ` in a form that is quick to compare. Fallback: itself."""
+    return getattr(os.environ, "_data", os.environ)
 
 
 # -- subprocess ------------------------------------------------------------------------

@@ -276,3 +276,30 @@ with Pool(1) as pool:
 
 def test_a_large_global_stays_shared_among_forks_until_it_changes(tmp_path):
     run(tmp_path, LARGE_GLOBAL)
+
+
+RESEEDED = """
+import multiprocessing, os, random, types
+from parallelz import Pool
+
+shared = random.Random()
+os.register_at_fork(after_in_child=shared.seed)
+maker = types.SimpleNamespace(source=shared, start=0)
+seeded, both = [random.Random(0)], multiprocessing.Barrier(2)
+
+def draw(_):
+    both.wait(60)  # so that each worker draws once
+    return maker.start + maker.source.random()
+
+with Pool(2) as pool:
+    for maker.start in (0, 5):
+        one, other = pool.map(draw, range(2), 1)
+        assert one != other and int(one) == maker.start
+        shared.random()
+    seeded[0].seed(7)
+    assert pool.apply(lambda: seeded[0].random()) == random.Random(7).random()
+"""
+
+
+def test_a_generator_that_each_fork_reseeds_is_never_copied(tmp_path):
+    assert run(tmp_path, RESEEDED)[1] == b""

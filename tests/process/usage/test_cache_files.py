@@ -20,7 +20,11 @@ from parallelz.engine.isolation.file_events import HASHED_BYTES_MAX
 from parallelz.serialize.fingerprints import uses
 from parallelz.serialize.fingerprints.calls import CallKeys
 
-pytestmark = [pytest.mark.process, pytest.mark.filterwarnings("ignore::ResourceWarning")]
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),
+    pytest.mark.filterwarnings("ignore:a cached result of f comes from an external program"),
+]
 
 IMPORTS = """
 import functools, glob, os, shutil, sqlite3, subprocess, tempfile
@@ -338,6 +342,34 @@ def test_a_file_that_a_program_changes_may_be_an_input_until_it_creates_it(proje
     assert "case/restart changed while they ran" in project.told
     os.remove("case/restart")
     assert [project.run(f, ["case"])[1] for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.posix(reason="it runs a Bourne shell")
+@pytest.mark.parametrize(
+    ("line", "compared"),
+    [
+        ("subprocess.run(['sh', '-c', ':'], cwd='case')", "only the files in case"),
+        ("shell(':')", "no file"),
+    ],
+)
+def test_a_hit_of_a_program_says_once_what_was_compared(project, line, compared):
+    f = function(f"def f(n): {line}")
+    write("case/deck", "")
+    with warnings.catch_warnings(action="always"):
+        assert project.run(f, [1, 2])[1] == 0
+        assert not project.told
+        assert [project.run(f, [1, 2])[1] for _ in range(2)] == [2, 2]
+    assert project.told.count(f"it has compared {compared}.") == project.told.count("\n") == 1
+
+
+def test_the_style_of_figures_counts_only_for_tasks_that_draw(project):
+    matplotlib = pytest.importorskip("matplotlib")
+    drawing = function("import matplotlib\ndef f(k): return matplotlib.rcParams[k]")
+    plain = function("def f(k): return k")
+    for width, cached_count in ((3, 0), (4, 1)):
+        with matplotlib.rc_context({"lines.linewidth": width}):
+            assert project.run(drawing, ["lines.linewidth"]) == ([width], 0)
+            assert project.run(plain, [1]) == ([1], cached_count)
 
 
 def test_a_task_that_changes_its_input_is_not_stored(project):

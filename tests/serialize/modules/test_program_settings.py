@@ -126,3 +126,34 @@ def test_a_library_that_a_task_imports_later_has_them_too() -> None:
     assert subprocess.run(command, check=True, capture_output=True, text=True).stdout == (
         "raise\n"
     )
+
+
+def test_the_options_of_xarray_are_shared() -> None:
+    xarray = pytest.importorskip("xarray")
+    settings, engine = ProgramSettings(), EngineSettings()
+    assert "xarray" not in settings.current()
+    with xarray.set_options(arithmetic_join="outer"):
+        assert settings.have_changed()
+        received = {"xarray": settings.current()["xarray"]}
+    engine.use(received)
+    assert xarray.get_options()["arithmetic_join"] == "outer"
+    engine.use({})
+    assert xarray.get_options()["arithmetic_join"] == "inner"
+
+
+def test_the_style_of_matplotlib_is_shared_without_its_backend() -> None:
+    matplotlib = pytest.importorskip("matplotlib")
+    settings, engine = ProgramSettings(), EngineSettings()
+    before = settings.current().get("matplotlib", {})
+    style = {"savefig.dpi": 300, "axes.prop_cycle": matplotlib.cycler(color=np.eye(3))}
+    with matplotlib.rc_context({**style, "interactive": True}):
+        assert settings.have_changed()
+        received = settings.current()["matplotlib"]
+        matplotlib.rcParams["axes.prop_cycle"] = matplotlib.cycler(color=np.eye(3) / 2)
+        assert settings.have_changed()
+    assert received.keys() - before == style.keys()
+    engine.use({"matplotlib": received})
+    assert matplotlib.rcParams["savefig.dpi"] == 300
+    assert len(matplotlib.rcParams["axes.prop_cycle"]) == 3
+    engine.use({})
+    assert settings.current().get("matplotlib", {}) == before

@@ -249,6 +249,7 @@ class CachedCalls:
                 " rc.wait_for_engines(1) first",
                 CorrectnessWarning,
             )
+        self._warn_of_program()
         self._use.give_warnings()
         self._found_count += hits.count
         self._count += len(are_hits)
@@ -256,6 +257,21 @@ class CachedCalls:
             return hits
         sources = iter(self._submit_missing(missing)), iter(places_of(hits))
         return [next(sources[is_hit]) for is_hit in are_hits]
+
+    def _warn_of_program(self) -> None:
+        """Say once what was compared for a program, whose own reads nobody can see."""
+        names, topic = self._entries.compared_for_program, (self._name, "program")
+        if names is None or topic in self._use.said:
+            return
+        self._use.said.add(topic)
+        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+        compared = f"only {', '.join(names[:NAMED_MAX])}{more}" if names else "no file"
+        self._use.warn_once(
+            f"a cached result of {self._name} comes from an external program, and the cache"
+            f" cannot see which files that reads. For this result, it has compared {compared}."
+            " If the program reads other files, pass their paths as arguments, too",
+            CorrectnessWarning,
+        )
 
     def _look_up(
         self, calls: Sequence[Call]

@@ -25,6 +25,7 @@ from parallelz.serialize.fingerprints.questions import Question
 from parallelz.serialize.fingerprints.uses import (
     CONTENT,
     FOLDER,
+    MISSING,
     SIZE,
     TOO_MANY,
     TREE,
@@ -41,6 +42,7 @@ Stamps = Mapping[Use, bytes]
 
 _NOTES = b"N"  # no result begins like this
 _ANY: State = (b"any", b"")  # of a folder whose files count one by one
+_PROGRAM: Use = (-1, "")  # in notes, with the state `_ANY`: the task has started a program
 _NO_REPORT = Report({}, [], {}, {}, is_opaque=False, cwd="", objection="")
 
 
@@ -53,6 +55,9 @@ class Entries:
         Returns the files as they are now.
     stamps
         What the function's strings name, as it was before any task ran.
+    compared_for_program
+        The names of the files and folders that were compared for the first hit whose task has
+        started a program. None: there was no such hit.
     """
 
     def __init__(
@@ -67,6 +72,7 @@ class Entries:
         self.cwd, self.look = surroundings.cwd, surroundings.files
         self._name, self._keys, self._warn = name, keys, warn
         self.stamps = self.stamps_of([keys.context])[0]
+        self.compared_for_program: list[str] | None = None
         self._outputs: set[str] = set()  # among the function's strings, as stored by this
         self._shared_changes: dict[tuple[str, bytes], str] = {}
 
@@ -124,6 +130,7 @@ class Entries:
                         change := next(changes, "") or self._shared_change(cwd, shared, here)
                     ):
                         noted[len(found)] = auxiliary_key(key, record[0])
+                        self._note_program(uses)
                 if not change:
                     outcome = record
                     break
@@ -137,6 +144,20 @@ class Entries:
         for place, stored in zip(noted, self.shelf.find(noted.values()), strict=True):
             found[place] = stored or ""
         return found
+
+    def _note_program(self, uses: Uses) -> None:
+        if self.compared_for_program is not None:
+            return
+        # Earlier releases have noted only the folders of programs.
+        if _PROGRAM in uses or any(stamp == BY_FILE for stamp, _ in uses.values()):
+            stamps = {**self.stamps, **{use: stamp for use, (stamp, _) in uses.items()}}
+            gone = {name for (_, name), stamp in stamps.items() if stamp == MISSING}
+            counted = (use for use, stamp in stamps.items() if stamp not in (_ANY[0], FOLDER))
+            found = [(role, name) for role, name in counted if name not in gone]
+            self.compared_for_program = [
+                *(f"the files in {name}" for role, name in found if role == TREE),
+                *(name for role, name in found if role == CONTENT),
+            ]
 
     def _shared_change(self, cwd: str, key: bytes, here: Files) -> str:
         """Return how the files that the function names differ from a record of them."""
@@ -187,6 +208,8 @@ class Entries:
             try:
                 self._keys.versions.check(report.other_versions)
                 uses = check.checked(report, stamps, dropped)
+                if report.has_program:
+                    uses[_PROGRAM] = _ANY
                 for name, files in report.program_folders:
                     uses[TREE, name] = programs.state_of(files, report.written)
                 if dropped not in shared:

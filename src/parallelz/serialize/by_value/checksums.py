@@ -19,7 +19,7 @@ from parallelz.serialize.by_value.contents import (
 )
 from parallelz.serialize.mutable_members import Members, members_in, objects_read_by
 from parallelz.serialize.reducers.sentinels import SENTINELS
-from parallelz.serialize.reducers.shared import Descriptor, is_handle
+from parallelz.serialize.reducers.shared import Descriptor, is_handle, is_reseeded
 from parallelz.serialize.reducers.table import reducers
 from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
@@ -92,7 +92,8 @@ class _Pickler(pickle.Pickler):
             vars(obj)  # creates its dictionary, as any look at it would
         if kind is Descriptor:
             return (id, (obj.fd,))  # type: ignore[attr-defined]
-        if not (issubclass(kind, (*CODE, ModuleType)) or kind in SENTINELS or is_handle(obj)):
+        is_code = issubclass(kind, (*CODE, ModuleType))
+        if not (is_code or kind in SENTINELS or is_handle(obj) or is_reseeded(obj)):
             try:
                 reduced = table[kind](obj) if kind in table else obj.__reduce_ex__(5)
                 if type(reduced) is tuple:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import pickle
+import random
 import secrets
 import sys
 import threading
@@ -39,6 +40,7 @@ from parallelz.serialize.by_value.contents import (
 from parallelz.serialize.by_value.walk import functions_in, sent_with, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.script import script_globals
 from parallelz.serialize.mutable_members import Members, of_classes
 from parallelz.serialize.namespace.injected import (
     MISSING,
@@ -50,7 +52,7 @@ from parallelz.serialize.namespace.variables import Variable
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.sentinels import SENTINELS, name_of
 from parallelz.serialize.reducers.shared import heirs, home_of_handles, is_handle
-from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, imported_class
 from parallelz.system.forks import call_in_fork, closed_in_workers, fork_program, wait_for
 from parallelz.system.process_groups import signal_group
 from parallelz.system.process_signals import SIGKILL, send_signal
@@ -117,8 +119,21 @@ class Heritage:
         self.variables[""] = _ids_in(self.names)
         own = filter(None, map(sys.modules.get, self.modules.sources))
         values = [*roots, *self.names.values(), *(k for m in own for k in vars(m).values())]
+        generator_kinds = _generator_kinds()
+        others = of_classes(
+            gc.get_objects(),
+            lambda k: (
+                issubclass(k, CODE) or issubclass(k, generator_kinds) or home_of_handles(k)
+            ),
+        )
+        generators = [] if is_for_one_call else _of_kinds(others, generator_kinds)
+        self._generator_states = {id(each): _state_of(each) for each in generators}
+        self._reseeded: set[int] | None = None  # None: the witness has yet to name them
         # Weak if possible, so that the program can still free its arrays and close its files.
-        self._objects = {id(k): _holder(k) for k in (*values, *self._code_and_handles())}
+        self._objects = {
+            id(k): _holder(k)
+            for k in (*values, *generators, *filter(self._is_code_or_handle, others))
+        }
         found = (each() for each in self._objects.values())
         self._classes = [k for k in found if issubclass(type(k), type) and is_code_by_value(k)]
         class_states.introduce(self._classes)
@@ -140,14 +155,8 @@ class Heritage:
             self._witness = fork_program(partial(self._testify, theirs), [theirs.fileno()])
         closed_in_workers(self._line)
 
-    def _code_and_handles(self) -> Iterator[object]:
-        """Yield the user's functions and classes and all handles, wherever they are."""
-        objects = of_classes(
-            gc.get_objects(), lambda k: issubclass(k, CODE) or home_of_handles(k)
-        )
-        for each in objects:
-            if self.is_own(each) or (not issubclass(type(each), CODE) and is_handle(each)):
-                yield each
+    def _is_code_or_handle(self, obj: object) -> bool:
+        return self.is_own(obj) or (not issubclass(type(obj), CODE) and is_handle(obj))
 
     def is_own(self, code: object) -> bool:
         """Return whether a function or class belongs to the script or the user's modules."""
@@ -186,8 +195,23 @@ class Heritage:
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
 
+    def is_reseeded(self, obj: object) -> bool:
+        """Return whether this is a random generator that its library seeds in each fork.
+
+        Its state is that of its process, so it counts by its identity, as a handle does.
+        """
+        is_generator = id(obj) in self._generator_states and self.has(obj)
+        return is_generator and not self.is_fork and id(obj) in self._reseeded_ids()
+
+    def _reseeded_ids(self) -> set[int]:
+        with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
+            if self._reseeded is None:
+                self._reseeded = self._line.recv()
+        return self._reseeded or set()
+
     def ask_witness(self, objects: Iterable[object]) -> None:
         """Get the checksums that objects had at the fork, unless they are known."""
+        self._reseeded_ids()  # which the witness sends first
         with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
             if keys := set(map(id, objects)).difference(self._before):
                 self._line.send(keys)
@@ -204,7 +228,10 @@ class Heritage:
 
     def _testify(self, line: Any) -> int:  # noqa: ANN401 - a `Connection`
         current.set(Comparison(self))  # so that it reads shared memory as the program does
-        with contextlib.suppress(EOFError):
+        states = self._generator_states.items()
+        self._reseeded = {k for k, state in states if _state_of(self._objects[k]()) != state}
+        with contextlib.suppress(EOFError, BrokenPipeError):
+            line.send(self._reseeded)
             while call_in_fork(partial(self._answer, line, line.recv())):
                 pass
         return 0
@@ -218,12 +245,25 @@ class Heritage:
         line.send(found)
 
 
-def script_globals() -> dict[str, object]:
-    """Return the globals of the script, which are not those of ``__main__`` in a profiler."""
-    frame: Any = sys._getframe()
-    while frame is not None and frame.f_globals.get("__name__", "") not in MAIN_MODULES:
-        frame = frame.f_back
-    return vars(sys.modules["__main__"]) if frame is None else frame.f_globals
+def _generator_kinds() -> tuple[type, ...]:
+    of_numpy = imported_class("numpy.random", "BitGenerator")
+    return (random.Random, of_numpy) if of_numpy else (random.Random,)
+
+
+def _of_kinds(objects: list[object], kinds: tuple[type, ...]) -> list[object]:
+    """Return the objects of these classes, except the generators that go by their names."""
+    found = of_classes(objects, lambda kind: issubclass(kind, kinds))
+    return [each for each in found if by_name(each) is None]
+
+
+def _state_of(generator: Any) -> int:  # noqa: ANN401 - of any library, or None if it is gone
+    """Return a hash of the state of a generator, without running the code of a subclass."""
+    if issubclass(type(generator), random.Random):
+        return hash(random.Random.getstate(generator))
+    try:
+        return hash(pickle.dumps(generator.state))
+    except (AttributeError, NotImplementedError):
+        return 0
 
 
 def _ids_in(names: Mapping[str, object]) -> dict[str, int]:
@@ -310,7 +350,7 @@ class Comparison:
             return None
         if heritage.is_fork:  # this is a result, and a cache may keep it for another run
             return found if _name_of(obj) else None
-        if is_handle(obj):
+        if is_handle(obj) or heritage.is_reseeded(obj):
             return found
         parts = _parts_of(obj)
         if not heritage.may_overlap:  # the linter still checks the code that is easy to find

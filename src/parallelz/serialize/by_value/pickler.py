@@ -73,7 +73,12 @@ from parallelz.serialize.reducers.decorated import (
     reduce_dispatching_method,
 )
 from parallelz.serialize.reducers.native import code_of_size
-from parallelz.serialize.reducers.shared import home_of_handles, is_handle, reduce_handle
+from parallelz.serialize.reducers.shared import (
+    home_of_handles,
+    is_handle,
+    is_reseeded,
+    reduce_handle,
+)
 from parallelz.serialize.reducers.table import (
     MAIN_MODULES,
     RUN_PATH,
@@ -350,7 +355,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         kind = type(obj)
         if kind in self._ordinary:
             return NotImplemented
-        if is_handle(obj):
+        if is_handle(obj) or is_reseeded(obj):
             handle = inherited.reference(obj)
             return handle.reduced() if handle else self._reducers.get(kind, reduce_handle)(obj)
         if kind is FunctionType and not is_importable(obj):  # type: ignore[arg-type]

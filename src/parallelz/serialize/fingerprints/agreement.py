@@ -24,6 +24,7 @@ from parallelz.serialize.by_value.walk import attributes_of_class, own_parts
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.fingerprints.uses import VARIABLE, State, Use
 from parallelz.serialize.fingerprints.values import PLAIN_TYPES, ValueHasher
+from parallelz.serialize.modules.program_settings import is_of_engine
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.decorated import CACHED
 
@@ -35,11 +36,6 @@ EMPTY = b"empty"
 _MARK = b"\x93what the task has used\x93"
 _FOUND_REPORT = re.compile(re.escape(_MARK) + b"(.{12})", re.DOTALL)
 _DEPTH_MAX = 4
-# They differ on each engine by design.
-_OF_ENGINE = re.compile(
-    r"(SLURM|PBS|SGE|LSB|_CONDOR|OMPI|PMI|PMIX|PARALLELZ)_.*|.*_(THREADS|VISIBLE_DEVICES)"
-    r"|TMPDIR|HOSTNAME|PYTHONHASHSEED|_"
-)
 
 
 class Expected(NamedTuple):
@@ -74,6 +70,7 @@ class Report(NamedTuple):
     program_folders: tuple[tuple[str, FolderReport], ...] = ()  # where programs have worked
     other_versions: tuple[tuple[str, str], ...] = ()  # where `Expected` has others
     remembered: tuple[Use, ...] = ()  # those uses that an earlier task has read
+    has_program: bool = False  # whether it has started another process
 
 
 class Reported:
@@ -113,7 +110,7 @@ def report_in(data: bytes, frames: Sequence[Buffer]) -> Report | None:
 
 def variables_among(texts: Iterable[str], environment: Mapping[str, str]) -> list[Use]:
     """Return the environment variables that strings name."""
-    return [(VARIABLE, t) for t in texts if t in environment and not _OF_ENGINE.fullmatch(t)]
+    return [(VARIABLE, t) for t in texts if t in environment and not is_of_engine(t)]
 
 
 def parts_behind(

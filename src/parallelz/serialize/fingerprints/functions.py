@@ -63,6 +63,7 @@ READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
 _EXPANDED_NAME = re.compile(r"\$\{?(\w+)")
 _READ_DOCSTRINGS = frozenset(["__doc__", "getdoc"])
 _IMPORT_ERRORS = frozenset(["ImportError", "ModuleNotFoundError"])
+_DRAW = frozenset(["plot", "savefig"])  # as through pandas, which does not require matplotlib
 _SETTINGS_WITHOUT_EFFECT = ("sys", "multiprocessing.managers")  # they only cause errors
 _HEAP_TYPE = 1 << 9  # the flag of classes that were not written in C
 
@@ -407,8 +408,10 @@ class Fingerprint:
 
     def _add_surroundings(self) -> None:
         """Add what the code can read without referring to it."""
+        # A new style for the plots of the results must not make a simulation run again.
+        may_draw = "matplotlib" in self.packages or not _DRAW.isdisjoint(self.words)
         for name, value in user_modules.current().settings.items():
-            if name not in _SETTINGS_WITHOUT_EFFECT:
+            if name not in _SETTINGS_WITHOUT_EFFECT and (may_draw or name != "matplotlib"):
                 self._put(f"a setting of {name}", value)
         if not _READ_ARGUMENTS.isdisjoint(self.words):
             self._put("the command line", sys.argv[1:])

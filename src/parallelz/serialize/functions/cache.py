@@ -26,7 +26,7 @@ from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.protocol.safe_strings import printable
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import inherited
-from parallelz.serialize.by_value.captured import data_carried_by, members_of
+from parallelz.serialize.by_value.captured import data_carried_by, globals_read_by, members_of
 from parallelz.serialize.by_value.contents import are_same
 from parallelz.serialize.by_value.snapshot import Snapshot, Summary
 from parallelz.serialize.by_value.walk import has_own_parts, own_parts, walk
@@ -45,6 +45,7 @@ from parallelz.serialize.functions.object_graph import Graph, Splitter
 from parallelz.serialize.inspection import goes_by_value, is_importable
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
+from parallelz.serialize.mutable_members import is_mutable
 from parallelz.serialize.namespace.variables import COPY, SentTogether, SentVariables, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.annotations import evaluated
@@ -107,6 +108,11 @@ class DefinitionCache:
             return self._objects.get(_key_of(function))
         kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
         return kept if kept is not None and kept.is_for(function) else None
+
+    def is_large(self, function: object) -> bool:
+        """Return whether `known` compares large values for a function."""
+        kept = self._kept_for(function)
+        return kept is not None and kept.snapshot is not None and bool(kept.snapshot.large)
 
     def ids_reached_by(self, function: object) -> Set[int]:
         """Return at least the ids of a function's members, just after its definition."""
@@ -261,6 +267,19 @@ class DefinitionCache:
             self._kept_bytes > _KEPT_BYTES_MAX and len(self._kept) > 1
         ):
             self._kept_bytes -= self._kept.popitem(last=False)[1].nbytes
+
+
+def large_globals_of(function: object) -> list[str]:
+    """Return the names of the large global values that a function reads."""
+    return [name for name, value in globals_read_by(function).items() if _is_large(value)]
+
+
+def _is_large(value: object) -> bool:
+    kind: type = type(value)
+    if not is_mutable(kind):  # such as a helper, whose globals count by their own names
+        return False
+    snapshot = Snapshot(value)
+    return bool(snapshot.large) or not snapshot.is_complete
 
 
 def _large_carried_by(function: object, snapshot: Snapshot) -> list[Summary]:

@@ -4,15 +4,21 @@ Examples are the precision of `decimal` and mpmath, and the default dtype of ten
 defaults, engines would silently return different results. So functions are shipped with all
 non-default settings of their program, which an engine applies while it runs that program's
 tasks. Command-line arguments are included, because modules may read them on import.
+
+The table is closed, because each entry costs time at each call. Initializers set the others.
 """
 
 from __future__ import annotations
 
 import contextlib
+import importlib.util
+import io
+import pickle
+import re
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial, reduce
+from functools import cache, partial, reduce
 from operator import eq, getitem
 from typing import Any, NamedTuple
 
@@ -25,6 +31,17 @@ Settings = Mapping[str, object]
 ARGUMENTS = "arguments"
 
 Module = Any
+
+_PLAIN = (str, int, float, bool, type(None))
+_OF_ENGINE = re.compile(
+    r"(SLURM|PBS|SGE|LSB|_CONDOR|OMPI|PMI|PMIX|PARALLELZ)_.*|.*_(THREADS|VISIBLE_DEVICES)"
+    r"|TMPDIR|HOSTNAME|PYTHONHASHSEED|_"
+)
+
+
+def is_of_engine(variable: str) -> bool:
+    """Return whether each engine has its own value of an environment variable by design."""
+    return _OF_ENGINE.fullmatch(variable) is not None
 
 
 class _Setting(NamedTuple):
@@ -105,7 +122,7 @@ def _read_pandas(pandas: Module) -> dict[str, object]:
     return {
         name: value
         for name, value in values.items()
-        if type(value) in (str, int, float, bool, type(None)) and value != options[name].defval
+        if type(value) in _PLAIN and value != options[name].defval
     }
 
 
@@ -128,6 +145,70 @@ def _copied(options: dict[str, Any]) -> dict[str, Any]:
 def _read_sklearn(sklearn: Module) -> dict[str, object]:
     usual = sklearn._config._global_config
     return {k: value for k, value in sklearn.get_config().items() if value != usual.get(k)}
+
+
+def _read_xarray(xarray: Module) -> dict[str, object]:
+    usual = _usual_options(xarray.core.options)
+    options = xarray.core.options.OPTIONS.items()
+    return {k: value for k, value in options if type(value) in _PLAIN and value != usual.get(k)}
+
+
+@cache
+def _usual_options(options: Module) -> dict[str, object]:
+    """Return the defaults of xarray, which only a new copy of their module still has."""
+    copy = importlib.util.module_from_spec(options.__spec__)
+    options.__spec__.loader.exec_module(copy)
+    return dict(copy.OPTIONS)
+
+
+def _write_xarray(xarray: Module, values: dict[str, object]) -> None:
+    usual = _usual_options(xarray.core.options)
+    names = (_read_xarray(xarray).keys() | values) & usual.keys()
+    with warnings.catch_warnings(action="ignore"):  # the program has heard of deprecations
+        xarray.set_options(**{name: values.get(name, usual[name]) for name in names})
+
+
+def _watch_values(options: dict[str, object]) -> Sequence[Callable[[], object]]:
+    before = [*dict.values(options)]
+
+    def is_unchanged() -> bool:
+        try:
+            return [*dict.values(options)] == before
+        except ValueError:  # another value, with an array in it
+            return False
+
+    return [is_unchanged]
+
+
+_NO_STYLE = ("backend", "interactive", "toolbar", "webagg.", "tk.", "macosx.", "_internal.")
+"""matplotlib's parameters about the screen, which an engine does not have."""
+
+
+def _read_matplotlib(matplotlib: Module) -> dict[str, bytes]:
+    """Return the style as pickles, so that only engines that draw must import matplotlib."""
+    found = {}
+    for name, value in dict.items(matplotlib.rcParams):
+        usual = dict.get(matplotlib.rcParamsDefault, name)
+        if name.startswith(_NO_STYLE) or (type(value) in _PLAIN and value == usual):
+            continue
+        with contextlib.suppress(pickle.PickleError, TypeError, AttributeError, ValueError):
+            if (data := _pickled(value)) != _pickled(usual):
+                found[name] = data
+    return found
+
+
+def _pickled(value: object) -> bytes:
+    pickler = pickle.Pickler(file := io.BytesIO(), 4)
+    pickler.fast = True  # without a memo, equal values have equal pickles
+    pickler.dump(value)
+    return file.getvalue()
+
+
+def _write_matplotlib(matplotlib: Module, values: dict[str, bytes]) -> None:
+    usual = matplotlib.rcParamsDefault
+    for name in (_read_matplotlib(matplotlib).keys() | values) & usual.keys():
+        value = pickle.loads(values[name]) if name in values else usual[name]
+        dict.__setitem__(matplotlib.rcParams, name, value)  # the program has validated it
 
 
 class _Category(type):
@@ -183,6 +264,18 @@ _SETTINGS = {
         _read_sklearn,
         lambda sklearn, values: sklearn.set_config(**sklearn._config._global_config | values),
         lambda sklearn: [sklearn.get_config],
+    ),
+    "xarray": _Setting(
+        {},
+        _read_xarray,
+        _write_xarray,
+        lambda xarray: _watch_values(xarray.core.options.OPTIONS),
+    ),
+    "matplotlib": _Setting(
+        {},
+        _read_matplotlib,
+        _write_matplotlib,
+        lambda matplotlib: _watch_values(matplotlib.rcParams),
     ),
     "sys": _Setting(
         (1000, 4300),

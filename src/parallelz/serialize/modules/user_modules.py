@@ -148,6 +148,12 @@ class UserModules:
         covered += [self.uploads[top].digest for top in (name, *uses) if top in self.uploads]
         return Bundle(name, digest_of(covered), uses, sources, self.uploads.get(name))
 
+    def with_users(self, names: Iterable[str]) -> set[str]:
+        """Return all modules of the packages of these, and of those that may use them."""
+        tops = set(map(_top, names))
+        users = (top for top in self._inside if top in tops or self._used_by(top) & tops)
+        return {name for top in users for name in self._inside[top]}
+
     def _used_by(self, name: str) -> set[str]:
         """Return the other top-level modules whose names occur in one, and in those, etc."""
         found = {name}

@@ -76,6 +76,11 @@ def is_handle(obj: object) -> bool:
     return internals.is_shared_ctype(obj) if home == "_ctypes" else bool(home)
 
 
+def is_reseeded(obj: object) -> bool:
+    """Return whether the receivers are forks, each with its own seed for this generator."""
+    return (forks := heirs.get()) is not None and forks.heritage.is_reseeded(obj)
+
+
 def reduce_handle(obj: Any) -> object:  # noqa: ANN401 - any handle
     """Return how to attach to a handle, or NotImplemented."""
     home = home_of_handles(type(obj))

@@ -77,6 +77,8 @@ class EngineNames:
         The names of variables, attributes and modules in all code that it has run on engines
         directly, and those to which that code may assign. Clearing engines does not reset
         modules, so these stay.
+    words_of_cells
+        Those of the latest cells, until the linter has taken them.
     """
 
     def __init__(self, engines: Callable[[], Mapping[EngineId, object]] = dict) -> None:
@@ -86,6 +88,7 @@ class EngineNames:
         self._latest: object = None  # the code whose words were noted last
         self.mentioned: set[str] = set()
         self.written: set[str] = set()
+        self.words_of_cells: set[str] = set()
 
     def is_set(self, name: str) -> bool:
         """Return whether this client has set a name on any engine."""
@@ -108,6 +111,7 @@ class EngineNames:
         words = _WORD.findall(text)
         self.mentioned.update(words)
         self.written.update(words)
+        self.words_of_cells.update(words)
 
     def _note_words(self, function: FunctionType) -> None:
         self._latest = function.__code__

@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence, Set
+from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
 from typing import NamedTuple, cast
@@ -27,7 +28,7 @@ from parallelz.protocol.messages import DefineFunction, TaskOptions
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.functions.cache import DefinitionCache, name_of
+from parallelz.serialize.functions.cache import DefinitionCache, large_globals_of, name_of
 from parallelz.serialize.functions.definitions import Definition, with_classes
 from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
@@ -36,11 +37,14 @@ from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
-CHECK_S_MAX = 0.01
+CHECK_S_MAX = 0.004
 """Checking the values that a function reads for changes should not take longer."""
 
 CHECKS_S_MAX = 3.0
 """After this much time in total, the user gets a warning."""
+
+LOOP_COUNT_MAX = 30
+"""So does a loop of this many calls that spends most of its time on the checks."""
 
 UserFunction = Callable[..., object] | Reference
 """What users can call on engines."""
@@ -81,6 +85,16 @@ def with_function(options: TaskOptions | None, function: Function) -> TaskOption
     if options is None or not options.running_count_max:
         return options
     return msgspec.structs.replace(options, function=distinct_name(function))
+
+
+@dataclass
+class _SlowChecks:
+    """The checks of one function that have found no change."""
+
+    total_s: float = 0.0
+    ended_s: float = 0.0
+    loop_count: int = 0
+    has_warned: bool = False
 
 
 class Definitions:
@@ -131,7 +145,7 @@ class Definitions:
         self._with_classes: LRU[tuple[Digest, ...], Definition] = LRU(DEFINITIONS_MAX)
         self._sent = SentDefinitions(on_drop=self._drop)
         self._resent: dict[Digest, tuple[Definition]] = {}
-        self._check_times_s: dict[Digest, float] = {}
+        self._slow_checks: dict[Digest, _SlowChecks] = {}
         self.kept: dict[Digest, tuple[Definition]] = {}
         self.latest: tuple[Definition] | None = None
 
@@ -144,8 +158,12 @@ class Definitions:
 
     def plain(self, function: UserFunction | Definition) -> Definition:
         """Return the definition of a function in its current state, without initializers."""
+        started_s = time.monotonic()
         known = self._cache.known(function)
         if known is not None and not self._linter.is_outdated(known):
+            if time.monotonic() - started_s > CHECK_S_MAX and self._cache.is_large(function):
+                self._warn_of_slow_checks(function, known, started_s)
+            self._linter.check_surroundings(function, known, started_s)
             return known
         if isinstance(function, Definition):
             with self._cache_lock:
@@ -157,11 +175,11 @@ class Definitions:
                 return function.definition(self.plain)
             started_s = time.monotonic()
             definition = self._checked(function)
-            duration_s = time.monotonic() - started_s
-        self.versions.note_function(definition.name, function)
         sent = self.initializers.wrapped if self.initializers.entries else self.kept
-        if duration_s > CHECK_S_MAX and definition.digest in sent:
-            self._warn_of_slow_checks(definition, duration_s)
+        if time.monotonic() - started_s > CHECK_S_MAX and definition.digest in sent:
+            self._warn_of_slow_checks(function, definition, started_s)
+        self.versions.note_function(definition.name, function)
+        self._linter.check_surroundings(function, definition, started_s)
         return definition
 
     def _checked(self, function: UserFunction) -> Definition:
@@ -189,16 +207,27 @@ class Definitions:
                 return frozenset()
         return self._cache.ids_reached_by(function)
 
-    def _warn_of_slow_checks(self, definition: Definition, duration_s: float) -> None:
+    def _warn_of_slow_checks(
+        self, function: object, definition: Definition, started_s: float
+    ) -> None:
         """Warn if it has taken long to find out again and again that nothing has changed."""
-        before_s = self._check_times_s.get(definition.digest, 0.0)
-        total_s = self._check_times_s[definition.digest] = before_s + duration_s
-        if before_s <= CHECKS_S_MAX < total_s:
+        checks = self._slow_checks.setdefault(definition.digest, _SlowChecks())
+        duration_s = time.monotonic() - started_s
+        is_in_loop = started_s - checks.ended_s < duration_s
+        checks.loop_count = (
+            checks.loop_count + 1 if is_in_loop else max(checks.loop_count - 1, 0)
+        )
+        checks.total_s += duration_s
+        checks.ended_s = started_s + duration_s
+        is_costly = checks.total_s > CHECKS_S_MAX or checks.loop_count >= LOOP_COUNT_MAX
+        if is_costly and not checks.has_warned:
+            checks.has_warned = True
+            names = ", ".join(map(repr, large_globals_of(function)))
             warn_user(
                 f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
-                " reads large global values, and parallelz looks whether you have changed them."
-                " A map looks only once: use map_async(f, items) or executor.map(f, items)."
-                " docs/functions.md says what else helps",
+                f" reads large global values{names and f' ({names})'}, and parallelz looks"
+                " whether you have changed them. A map looks only once: use map_async(f, items)"
+                " or executor.map(f, items). docs/functions.md says what else helps",
                 PerformanceWarning,
             )
 
@@ -236,7 +265,7 @@ class Definitions:
 
     def _drop(self, digest: Digest) -> None:
         """Forget a definition that the controller has forgotten."""
-        self._check_times_s.pop(digest, None)
+        self._slow_checks.pop(digest, None)
         if digest not in self._resent:
             self.kept.pop(digest, None)
 

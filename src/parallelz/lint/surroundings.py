@@ -1,0 +1,126 @@
+"""Warns if the program changes its directory or environment, because engines keep theirs.
+
+Libraries set variables for themselves all the time. So a variable counts only if the user's
+code names it, apart from modules that may have set it in their import.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from types import BuiltinFunctionType, FunctionType
+
+from parallelz.serialize.by_value.walk import helpers_of, sent_with, walk
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.program_settings import is_of_engine
+from parallelz.serialize.modules.script import script_texts
+from parallelz.system import internals
+
+DIRECTORY, VARIABLES = "directory", "variables"
+
+_SETTING_VARIABLES = frozenset(["putenv", "unsetenv", "load_dotenv"])
+_CHANGING_MAPPINGS = frozenset(["update", "setdefault", "pop"])
+
+
+def _code_of(function: object) -> list[object]:
+    """Return a callable, its helpers, and the functions of libraries that these name."""
+    return [*walk(function, inside=lambda code: [*sent_with(code), *helpers_of(code)])]
+
+
+def _functions_of(function: object) -> list[FunctionType]:
+    found = (each for each in _code_of(function) if type(each) is FunctionType)
+    return [each for each in found if each is function or user_modules.is_own(each.__module__)]
+
+
+def parts_set_by(function: object) -> set[str]:
+    """Return which of `DIRECTORY` and `VARIABLES` a callable may set where it runs."""
+    code = (each for each in _code_of(function) if type(each) is not type)
+    names = {k.__name__ for k in code if isinstance(k, FunctionType | BuiltinFunctionType)}
+    parts = parts_set_with(names)
+    for facts in (facts_of(each.__code__) for each in _functions_of(function)):
+        is_writing = facts.stores_items or not facts.words.isdisjoint(_CHANGING_MAPPINGS)
+        parts |= parts_set_with({*facts.words} - (set() if is_writing else {"environ"}))
+    return parts
+
+
+def parts_set_with(words: set[str]) -> set[str]:
+    """Return which of `DIRECTORY` and `VARIABLES` code with these words may set."""
+    parts = set()
+    if "chdir" in words and "contextlib" not in words:  # whose change does not last
+        parts.add(DIRECTORY)
+    if "environ" in words or words & _SETTING_VARIABLES:
+        parts.add(VARIABLES)
+    return parts
+
+
+def _directory() -> str:
+    try:
+        return os.getcwd()
+    except OSError:  # it was deleted
+        return ""
+
+
+class Surroundings:
+    """The directory and the variables that the program had when its engines last got them."""
+
+    def __init__(self) -> None:
+        self._directory = _directory()
+        self._remember_variables()
+        self._module_count = len(sys.modules)
+        self._followed: set[str] = set()
+        self._warned: set[str] = set()
+
+    def _remember_variables(self) -> None:
+        self._variables, self._raw = dict(os.environ), dict(internals.raw_environment())
+
+    def note_set(self, parts: set[str]) -> None:
+        """Note that engines set these parts, as the program has them at the next check."""
+        self._followed |= parts
+
+    def check(self, name: str, function: object, own_parts: set[str]) -> Iterator[str]:
+        """Yield a warning for each part that has changed, unless the function sets it, too."""
+        quiet = self._followed | own_parts | self._warned
+        self._followed = self._followed | own_parts if own_parts else set()
+        if own_parts and type(function) is BuiltinFunctionType:
+            return  # such as `os.chdir`, of which the other part is no concern
+        module_count, self._module_count = self._module_count, len(sys.modules)
+        if (now := _directory()) != self._directory and now:
+            before, self._directory = self._directory, now
+            if DIRECTORY not in quiet:
+                self._warned.add(DIRECTORY)
+                yield (
+                    f"your program has changed its working directory from {before} to {now},"
+                    f" but the engines keep theirs, so {name} may read or overwrite other files"
+                    " than you expect. Pass absolute paths, create the cluster or Pool later,"
+                    " or call rc.add_initializer(os.chdir, os.getcwd()) after each change"
+                )
+        if internals.raw_environment() != self._raw:
+            earlier = self._variables
+            self._remember_variables()
+            changed = {key for key, _ in earlier.items() ^ self._variables.items()}
+            if VARIABLES not in quiet and (named := _named(changed, function, module_count)):
+                self._warned.add(VARIABLES)
+                yield (
+                    f"your program has changed the environment variable {' and '.join(named)},"
+                    f" but the engines keep theirs, so {name} does not see the change. Pass the"
+                    " value as an argument, create the cluster or Pool later, or set it in an"
+                    " initializer: rc.add_initializer(f)"
+                )
+
+
+def _named(variables: set[str], function: object, module_count: int) -> list[str]:
+    """Return the variables that occur in the script, the function, or the older modules."""
+    sources = user_modules.current().sources
+    older = sources.keys() & [*sys.modules][:module_count]
+    texts = [*script_texts(), *(sources[name].text or "" for name in older)]
+    texts += (k for each in _functions_of(function) for k in facts_of(each.__code__).texts)
+    text = "\n".join(texts)
+    flags = re.IGNORECASE if os.name == "nt" else re.NOFLAG
+    return sorted(
+        name
+        for name in variables
+        if not is_of_engine(name) and re.search(rf"\b{re.escape(name)}\b", text, flags)
+    )

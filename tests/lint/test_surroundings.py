@@ -1,0 +1,97 @@
+"""A program is told once if its engines keep an earlier directory or environment."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+import warnings
+
+import pytest
+
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.lint.linter import LOOKS_PER_S, Linter
+from parallelz.serialize.setups.engine_names import EngineNames
+
+
+@pytest.fixture
+def names():
+    return EngineNames()
+
+
+@pytest.fixture
+def call(names):
+    """Return a function that submits another one, and returns the warnings."""
+    definitions = Definitions(lambda buffers: buffers, linter=Linter(names))
+
+    def call(function=abs):
+        with warnings.catch_warnings(record=True, action="always") as told:
+            definitions.of(function)
+        return [str(each.message) for each in told]
+
+    return call
+
+
+def test_a_new_directory_is_reported_once(call, tmp_path):
+    with contextlib.chdir(tmp_path):
+        pass
+    assert call() == []
+    with contextlib.chdir(tmp_path):
+        (text,) = call()
+    assert f"to {tmp_path}, but the engines keep theirs, so abs may" in text
+    assert call() == []
+
+
+def test_a_variable_is_reported_without_its_value(call, monkeypatch):
+    monkeypatch.setenv("SCENARIO", "secret")
+    (text,) = call(lambda: os.environ["SCENARIO"])
+    assert "the environment variable SCENARIO" in text
+    assert "secret" not in text
+    monkeypatch.setenv("SCENARIO", "other")
+    assert call() == []
+
+
+def test_variables_of_libraries_are_not_reported(call, monkeypatch, tmp_path):
+    name = "of_an_import".upper()
+    monkeypatch.delenv(name, raising=False)
+    (tmp_path / "setting.py").write_text(f"import os; os.environ['{name}'] = '1'")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        importlib.import_module("setting")
+        monkeypatch.setenv("of_a_call".upper(), "1")
+        assert call() == call() == []
+    finally:
+        del sys.modules["setting"], os.environ[name]
+
+
+@pytest.mark.parametrize("is_program_first", [True, False])
+def test_engines_that_follow_need_no_warning(call, monkeypatch, tmp_path, is_program_first):
+    def set_up():
+        os.environ["SCENARIO"] = "high"
+
+    def change():
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("SCENARIO", "high")
+
+    if is_program_first:
+        change()
+    assert call(os.chdir) == call(set_up) == []
+    change()
+    assert call() == []
+    monkeypatch.chdir(tmp_path.parent)
+    assert len(call()) == 1
+
+
+def test_a_cell_may_move_the_engines(call, names, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    names.note_cell("import os; os.chdir(folder)")
+    assert call() == []
+
+
+def test_engines_may_follow_after_a_burst_of_calls(call, monkeypatch, tmp_path):
+    for folder in (tmp_path, tmp_path.parent):
+        monkeypatch.chdir(folder)
+        assert call(os.chdir) == []
+        assert not any(call() for _ in range(2 * LOOKS_PER_S))
+    assert call(len) == []
