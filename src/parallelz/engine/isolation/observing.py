@@ -239,7 +239,8 @@ class Observer:
                 worked.append((name, report))
         if files.has_program_in_common_folder and not worked:
             objection = objection or _NO_OWN_FOLDER
-        if not (uses or copies or files.folders or objection or self._other_versions):
+        is_notable = uses or copies or files.folders or files.is_opaque
+        if not (is_notable or objection or self._other_versions):
             return None
         folders = {name: here.inode(name) for name in files.folders}
         is_opaque = files.is_opaque or "netCDF4" in sys.modules
@@ -254,6 +255,7 @@ class Observer:
             tuple(worked),
             self._other_versions,
             (*inherited,),
+            has_program=files.is_opaque,
         )
 
 
