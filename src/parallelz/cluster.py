@@ -162,7 +162,7 @@ class Cluster:
     history_max_bytes
         Remove the oldest arguments and results from the history when it takes more room than
         this, such as 500MB or 2GiB. For no limit, set None in a configuration file (default:
-        1GB, unless the history had a larger limit or none the last time).
+        1GB, or the history's previous limit if that was higher).
     scheme
         How to choose the engine for a load-balanced task: leastload, lru, plainrandom, twobin,
         weighted, pure, or module:Class for a class of your own (default: leastload).

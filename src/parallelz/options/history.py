@@ -71,7 +71,7 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
             "remove the oldest arguments and results from the history when it takes more room"
             " than this, such as 500MB or 2GiB. For no limit, set None in a configuration file",
             _to_limit,
-            default_means="1GB, unless the history had a larger limit or none the last time",
+            default_means="1GB, or the history's previous limit if that was higher",
             accepts=int | str | None,
             keyword="history_max_bytes",
             metavar="SIZE",
