@@ -16,6 +16,7 @@ from parallelz.launch.batch.job import spread
 from parallelz.launch.batch.system import Job
 from parallelz.launch.kubernetes.kubectl import Kubernetes
 from parallelz.launch.kubernetes.manifests import (
+    FILES,
     KubernetesControllerOptions,
     KubernetesOptions,
     controller_manifest,
@@ -53,6 +54,33 @@ def test_shells_of_pods_start_all_engines(n: int, per_pod: int) -> None:
     ]
     assert sum(map(int, counts)) == n
     assert max(map(int, counts)) == planned[0] <= per_pod
+
+
+@pytest.mark.parametrize(
+    ("setup", "code", "said"),
+    [
+        ("no-such-program\nexport A=1", 0, "A=1 setup failed with exit code 127 in this line"),
+        ("[ 1 = 0 ] || { echo this node is bad; exit 3; }", 3, "this node is bad"),
+    ],
+)
+def test_a_failing_line_of_setup_is_reported(
+    tmp_path: Path, setup: str, code: int, said: str
+) -> None:
+    python = tmp_path / "python"
+    python.write_text('#!/bin/sh\necho "A=$A $parallelz_failures"\n')
+    python.chmod(0o700)
+    for name in "variables.sh", "engine.json":
+        (tmp_path / name).touch()
+    *shell, script = value(manifest(1, setup=setup, python=str(python)), "command")
+    done = subprocess.run(
+        [*shell, script.replace(FILES, str(tmp_path))],
+        env={"TMPDIR": str(tmp_path), "JOB_COMPLETION_INDEX": "0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == code
+    assert said in done.stdout + done.stderr
 
 
 def test_only_a_controller_asks_not_to_be_evicted(tmp_path: Path) -> None:

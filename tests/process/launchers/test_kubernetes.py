@@ -134,7 +134,7 @@ def test_a_quota_that_allows_no_pods_is_told(kubernetes: Kubernetes, tmp_path: P
 
 
 def test_pods_that_run_without_engines_are_shown(tmp_path: Path) -> None:
-    cluster = kubernetes_cluster(tmp_path, 1, setup="echo no answer; sleep 600")
+    cluster = kubernetes_cluster(tmp_path, 1, setup="echo no answer\nsleep 600")
     why = r'(?s)cannot reach the controller.* controller="kubernetes".*no answer'
     wait_until_timeouts_say(cluster, why)
 
