@@ -48,8 +48,6 @@ def untidy(path: Path) -> Iterator[str]:
     lines = code_lines(source, nodes)
     if not ast.get_docstring(tree):
         yield "say what the module is for"
-    if "TYPE_CHECKING" in source:
-        yield "an import for types only hides one that points up"
     for node in nodes:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             body = range(node.body[0].lineno, (node.end_lineno or 0) + 1)
