@@ -179,9 +179,7 @@ class Scheduler:
             case InputLost():
                 self.intake.await_inputs(event)
             case ClientForgotten():
-                self.intake.forget(event.session_id)
-                self._memory.forget(event.session_id)
-                self._clients_in_tasks.discard(event.session_id)
+                self._forget_client(event.session_id)
             case Tick():
                 self._tick()
             case _:
@@ -584,6 +582,11 @@ class Scheduler:
             self.board.make_ready(batch, cause, first=True)
 
     # -- time ------------------------------------------------------------------------------
+
+    def _forget_client(self, session_id: SessionId) -> None:
+        self.intake.forget(session_id)
+        self._memory.forget(session_id)
+        self._clients_in_tasks.discard(session_id)
 
     def _tick(self) -> None:
         board = self.board
