@@ -70,3 +70,4 @@ def test_start_does_not_import_what_only_some_tasks_need() -> None:
         [sys.executable, "-c", code], capture_output=True, text=True, check=True
     ).stdout.split()
     assert not {"IPython", "traitlets", "numpy"} & set(loaded)
+    assert sys.platform != "linux" or not {"psutil", "zmq"} & set(loaded)

@@ -7,20 +7,15 @@ import os
 import sys
 from collections.abc import Collection
 
-import psutil
-
+from parallelz.system.pids import state_of
 from parallelz.system.process_signals import SIGCONT, SIGSTOP
-from parallelz.system.processes import Process, ProcessTree, send
+from parallelz.system.processes import Process, ProcessTree, send, stderr_of
 
 
 def is_stopped(pid: int) -> bool:
     """Return whether a signal has stopped a process. A debugger's hold does not count."""
-    if sys.platform == "win32":  # whose terminals stop nothing
-        return False
-    try:
-        return psutil.Process(pid).status() == psutil.STATUS_STOPPED
-    except (OSError, psutil.Error):
-        return False
+    # Terminals on Windows stop nothing.
+    return sys.platform != "win32" and state_of(pid) == "stopped"
 
 
 def stop_families(pids: Collection[int]) -> list[Process]:
@@ -46,11 +41,8 @@ def write_to_stderr_of(pid: int, text: str) -> None:
     """Write a message for a process that cannot, because it is stopped; never wait or fail."""
     if sys.platform == "win32":
         return
-    with contextlib.suppress(OSError, psutil.Error):
-        path = (
-            f"/proc/{pid}/fd/2" if sys.platform == "linux" else psutil.Process(pid).terminal()
-        )
-        if path is not None:
+    with contextlib.suppress(OSError):
+        if path := stderr_of(pid):
             fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY)
             try:
                 os.write(fd, text.encode())

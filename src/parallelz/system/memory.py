@@ -18,6 +18,8 @@ OOM_STATUSES: tuple[int, ...] = ()
 if sys.platform == "linux":
     OOM_STATUSES = (-signal.SIGKILL, 128 + signal.SIGKILL)  # the latter from a shell
 
+_MEMINFO = Path("/proc/meminfo")
+_AVAILABLE = re.compile(rb"MemAvailable: +([1-9]\d*) kB")
 _VMSTAT = Path("/proc/vmstat")
 
 
@@ -43,14 +45,20 @@ def available_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     Cached files count as free, because the kernel drops them. Shared memory does not.
     """
     try:
-        import psutil  # clients need none of it
-
-        left = int(psutil.virtual_memory().available)
+        left = _available_on_machine()
     except OSError:  # no more files can be opened
         left = physical_bytes()
     for limit, directory, is_version_1 in _limits(root, membership):
         left = min(left, limit - _used_bytes(directory, is_version_1=is_version_1))
     return max(left, 0)
+
+
+def _available_on_machine() -> int:
+    if sys.platform == "linux" and (found := _AVAILABLE.search(_MEMINFO.read_bytes())):
+        return int(found[1]) * 1024
+    import psutil  # slow to import; it estimates the figure if the kernel does not
+
+    return int(psutil.virtual_memory().available)
 
 
 def _limits(root: Path, membership: Path) -> Iterator[tuple[int, Path, bool]]:

@@ -10,6 +10,7 @@ import os
 import sys
 import time
 from collections.abc import Mapping
+from typing import Literal
 
 from parallelz.system.process_signals import SIGKILL, send_signal
 
@@ -21,6 +22,11 @@ else:
     from parallelz.system.calls import open_pidfd
 
 POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
+
+State = Literal["ended", "stopped", "traced", "other"]
+"""A signal has stopped a process, or a debugger traces it; "other" includes unknown."""
+
+_STATES: dict[bytes, State] = {b"Z": "ended", b"X": "ended", b"T": "stopped", b"t": "traced"}
 
 
 def process_started(pid: int) -> str:
@@ -55,12 +61,35 @@ def _stat_fields(pid: int) -> list[bytes]:
         return file.read(4096).rpartition(b")")[2].split()
 
 
+def state_of(pid: int) -> State:
+    """Return what keeps a process from running, if anything."""
+    if sys.platform == "linux":
+        try:
+            return _STATES.get(_stat_fields(pid)[0], "other")
+        except (FileNotFoundError, ProcessLookupError):
+            return "ended"
+        except (OSError, IndexError):  # it is hidden, or no more files can be opened
+            return "other"
+    else:
+        import psutil
+
+        states: dict[str, State] = {
+            psutil.STATUS_ZOMBIE: "ended",
+            psutil.STATUS_DEAD: "ended",
+            psutil.STATUS_STOPPED: "stopped",
+            psutil.STATUS_TRACING_STOP: "traced",
+        }
+        try:
+            return states.get(psutil.Process(pid).status(), "other")
+        except psutil.NoSuchProcess:
+            return "ended"
+        except (OSError, psutil.Error):
+            return "other"
+
+
 def is_halted(pid: int) -> bool:
     """Return whether a signal or a debugger has stopped a process. Only for Linux."""
-    try:
-        return _stat_fields(pid)[0] in (b"T", b"t")
-    except OSError:  # it has ended
-        return False
+    return sys.platform == "linux" and state_of(pid) in ("stopped", "traced")
 
 
 def is_alive(pid: int, started: str) -> bool:

@@ -15,13 +15,18 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-import psutil
-
 from parallelz.system.process_memory import resident_bytes, unshared_bytes
 from parallelz.system.process_signals import SIGCHLD, SIGKILL, send_signal
 
 if sys.platform == "win32":
     from parallelz.system import windows_processes as windows
+
+if sys.platform == "linux":  # which does without psutil, because it is slow to import
+    _UNREADABLE = (OSError, IndexError)
+else:
+    import psutil
+
+    _UNREADABLE = (OSError, psutil.Error)
 
 OWNER_VARIABLE = "PARALLELZ_OWNER"
 """Contains the session id of the engine that has started a process."""
@@ -58,7 +63,7 @@ def tick_s() -> float:
 
 def find(pid: int) -> Process | None:
     """Return a process; None if it has exited or cannot be read."""
-    with contextlib.suppress(OSError, IndexError, psutil.Error):
+    with contextlib.suppress(*_UNREADABLE):
         if sys.platform == "linux":
             fields, tick = _read(f"{pid}/stat").rpartition(b")")[2].split(), tick_s()
             if fields[0] != b"Z":
@@ -118,7 +123,7 @@ class ProcessTree:
         self._children: dict[int, list[Process]] = {}
         self._groups: dict[int, list[Process]] = {}
         with contextlib.suppress(OSError):  # no more files can be opened
-            for process in filter(None, map(find, psutil.pids())):
+            for process in filter(None, map(find, _all_pids())):
                 self.processes[process.pid] = process
                 self._children.setdefault(process.parent, []).append(process)
                 self._groups.setdefault(process.group, []).append(process)
@@ -156,15 +161,48 @@ class ProcessTree:
         roots = [*self._children_since(pid, started_s), *self._groups.get(pid, ())]
         if owner:
             later = (each for each in self.processes.values() if each.started_s >= since_s)
-            roots += [each for each in later if _owner_of(each.pid) == owner]
+            roots += [
+                each for each in later if variables_of(each.pid).get(OWNER_VARIABLE) == owner
+            ]
         return self.below(each for each in roots if each.pid != pid)
 
 
-def _owner_of(pid: int) -> str:
-    try:
-        return str(psutil.Process(pid).environ().get(OWNER_VARIABLE, ""))
-    except (OSError, psutil.Error):
-        return ""
+def _all_pids() -> list[int]:
+    if sys.platform == "linux":
+        return sorted(int(name) for name in os.listdir("/proc") if name.isdecimal())
+    else:
+        return psutil.pids()
+
+
+def variables_of(pid: int) -> dict[str, str]:
+    """Return the environment with which a process has started; empty if it cannot be read."""
+    with contextlib.suppress(*_UNREADABLE):
+        if sys.platform == "linux":
+            pairs = (each.partition("=") for each in _strings(f"{pid}/environ"))
+            return {name: value for name, _, value in pairs}
+        else:
+            return dict(psutil.Process(pid).environ())
+    return {}
+
+
+def command_of(pid: int) -> list[str]:
+    """Return the command line of a process; empty if it cannot be read."""
+    with contextlib.suppress(*_UNREADABLE):
+        if sys.platform == "linux":
+            return _strings(f"{pid}/cmdline")
+        else:
+            return list(psutil.Process(pid).cmdline())
+    return []
+
+
+def stderr_of(pid: int) -> str:
+    """Return a path to the standard error or the terminal of a process, or "". For POSIX."""
+    if sys.platform == "linux":
+        return f"/proc/{pid}/fd/2"
+    elif sys.platform != "win32":
+        with contextlib.suppress(*_UNREADABLE):
+            return psutil.Process(pid).terminal() or ""
+    return ""
 
 
 def memory_of(pid: int, family: Iterable[Process] = ()) -> int:
@@ -206,6 +244,11 @@ class UsageMeter:
             percent = round(100 * max(cpu_s - before.get(pid, 0.0), 0.0) / span_s, 1)
             found[pid] = percent if pid in before else None, memory_of(pid, family)
         return found
+
+
+def _strings(name: str) -> list[str]:
+    with open(f"/proc/{name}", "rb") as file:
+        return os.fsdecode(file.read()).split("\0")[:-1]
 
 
 def _read(name: str) -> bytes:

@@ -230,3 +230,11 @@ def urls_to_try(urls: Iterable[str]) -> Iterator[str]:
                 first, *others = _addresses_of(host)
                 if ":" not in first:
                     yield from (Listening(other, port).url for other in others if ":" in other)
+
+
+class Port(NamedTuple):
+    """Where a depot may listen."""
+
+    interface: str = ""  # a name or an address; "": the one that leads to the controller
+    first: int = 0  # 0: any free port
+    last: int = 0

@@ -12,7 +12,6 @@ import logging
 import socket
 import time
 from collections.abc import Iterator
-from typing import NamedTuple
 
 import msgspec
 import zmq
@@ -21,7 +20,7 @@ from parallelz.errors import ClusterError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import DECODE_ERRORS, encode
 from parallelz.protocol.transfers import Piece, ReadPiece
-from parallelz.transport.addresses import Listening, listening, needs_ipv6
+from parallelz.transport.addresses import Listening, Port, listening, needs_ipv6
 from parallelz.transport.frames import MESSAGE_BYTES_MAX, NO_WAIT, has_arrivals
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import new_socket
@@ -34,14 +33,6 @@ ARRIVALS_MAX = 64  # per call, so that other sockets get their turn
 
 _decode_question = msgspec.msgpack.Decoder(ReadPiece).decode
 _decode_piece = msgspec.msgpack.Decoder(Piece).decode
-
-
-class Port(NamedTuple):
-    """Where a depot may listen."""
-
-    interface: str = ""  # a name or an address; "": the one that leads to the controller
-    first: int = 0  # 0: any free port
-    last: int = 0
 
 
 class Listener:

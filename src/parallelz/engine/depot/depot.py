@@ -39,7 +39,8 @@ from parallelz.protocol.transfers import (
     piece_bytes,
 )
 from parallelz.system.files import read_at
-from parallelz.transport.depot_sockets import Listener, Port, Source
+from parallelz.transport.addresses import Port
+from parallelz.transport.depot_sockets import Listener, Source
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.sockets import Waker
 from parallelz.transport.value_files import PartialFile, ValueFiles

@@ -34,7 +34,7 @@ from parallelz.system.process_signals import (
     send_signal,
     signals_named,
 )
-from parallelz.transport.depot_sockets import Port
+from parallelz.transport.addresses import Port
 from parallelz.transport.sockets import is_this_host, term_context
 from parallelz.transport.value_files import ValueFiles
 

@@ -18,8 +18,6 @@ import time
 from pathlib import Path
 from types import FrameType
 
-import psutil
-
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.supervisor.children import cause_of
 from parallelz.settings import OUT_OF_TIME_FILE
@@ -108,12 +106,14 @@ def note_out_of_time(log_dir: Path | None) -> None:
 
 def _job_age_s() -> float:
     """Return for how long the job's script has run: as this process, or as an ancestor."""
-    script, name = psutil.Process(), job_name(os.environ)
-    with contextlib.suppress(OSError, psutil.Error):
-        while name and (parent := script.parent()) and job_name(parent.environ()) == name:
-            script = parent
-    found = processes.find(script.pid)
-    return 0.0 if found is None else processes.clock() - found.started_s
+    script, name = processes.find(os.getpid()), job_name(os.environ)
+    while script and name and job_name(processes.variables_of(script.parent)) == name:
+        if (
+            parent := processes.find(script.parent)
+        ) is None or parent.started_s > script.started_s:
+            break  # it has just ended, or its pid was reused
+        script = parent
+    return 0.0 if script is None else processes.clock() - script.started_s
 
 
 def _slurm_end_s() -> float:

@@ -178,7 +178,7 @@ class Supervisor:
         if self._is_in_job:
             for number in PASSED_ON:
                 signal.signal(number, self._on_passed)
-        warm_up()
+        warm_up(self._plan.info)
         self._fork_server.start(self._plan, self._is_wanted)
         self._answered_s = time.monotonic()  # the imports do not count as waiting
         self._depot = depot = DepotProcess.claim(self._plan.info, self._plan.options)

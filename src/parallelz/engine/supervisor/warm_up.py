@@ -7,15 +7,19 @@ import importlib
 
 import msgspec
 
+from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Envelope
 from parallelz.protocol.roles import ToEngine
 from parallelz.system.calls import find_malloc_trim
+from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import peer_info
 
 
-def warm_up() -> None:
+def warm_up(info: ConnectionInfo) -> None:
     """Fill the caches that every engine needs."""
     importlib.import_module("parallelz.engine.tasks.builtin_tasks")
+    if not endpoint_for(info).unix_socket_path:
+        importlib.import_module("parallelz.transport.zmq_client")
     msgspec.msgpack.Decoder(Envelope[ToEngine])  # inspects the annotations of all messages
     find_malloc_trim()  # imports ctypes
     peer_info()  # compiles patterns

@@ -19,8 +19,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-import psutil
-
 from parallelz.engine.runtime.hints import working_directory
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks.killed_programs import KilledPrograms
@@ -333,8 +331,5 @@ class TaskMonitor:
 
 def _is_helper(process: Process) -> bool:
     """Return whether `multiprocessing` has started this process for its own needs."""
-    try:
-        command = " ".join(psutil.Process(process.pid).cmdline())
-    except (OSError, psutil.Error):
-        return False
+    command = " ".join(processes.command_of(process.pid))
     return any(f"{name} import main" in command for name in _HELPERS)

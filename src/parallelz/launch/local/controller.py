@@ -140,8 +140,6 @@ class LocalController(LaunchedController, LocalProcess):
     # -- in the thread that waits ------------------------------------------------------------
 
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
-        from parallelz.launch.local.tombstone import Tombstone
-
         if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
             return False
         self._may_restart = self._restart_limit.allows_restart(time.monotonic())
@@ -154,6 +152,8 @@ class LocalController(LaunchedController, LocalProcess):
             )
             # The cluster may have been stopped meanwhile, or the file cannot be read now.
             with contextlib.suppress(ClusterError, OSError):
+                from parallelz.launch.local.tombstone import Tombstone  # it imports ZeroMQ
+
                 secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
                 reason = describe_end("it", returncode, self.log, more=self._verdict)
                 self._tombstone = Tombstone(secrets, reason)
