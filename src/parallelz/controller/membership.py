@@ -15,7 +15,6 @@ from collections.abc import Callable
 from functools import partial
 
 import msgspec
-import psutil
 
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Link, Session, Sessions
@@ -41,6 +40,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.system.descriptors import LIMIT_ADVICE, open_files_max
 from parallelz.system.job_control import advice_for_stopped
+from parallelz.system.pids import state_of
 from parallelz.system.shell_scripts import setup_failures
 from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.sockets import host_id
@@ -85,19 +85,8 @@ def judge(peer: PeerInfo, host_id: str) -> Verdict:
     """
     if peer.host_id != host_id or peer.pid <= 0:
         return Verdict.AWAY
-    try:
-        status = psutil.Process(peer.pid).status()
-    except psutil.NoSuchProcess:
-        return Verdict.DEAD
-    except (psutil.AccessDenied, OSError):  # or no more files can be opened
-        return Verdict.AWAY
-    if status in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
-        return Verdict.DEAD
-    if status == psutil.STATUS_STOPPED:
-        return Verdict.STOPPED
-    if status == psutil.STATUS_TRACING_STOP:
-        return Verdict.TRACED
-    return Verdict.AWAY
+    verdicts = {"ended": Verdict.DEAD, "stopped": Verdict.STOPPED, "traced": Verdict.TRACED}
+    return verdicts.get(state_of(peer.pid), Verdict.AWAY)
 
 
 class Membership:
