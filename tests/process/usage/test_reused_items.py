@@ -124,6 +124,30 @@ def test_an_item_is_still_the_object_that_the_function_knows(lv):
     assert lv.map_sync(lambda node: numbers[node], filter(None, numbers)) == [0, 1, 2, 3]
 
 
+SAMPLES = """
+class Phase: pass
+SOLID = Phase()
+class Sample:
+    def is_solid(self): return self.phase is SOLID
+sample = Sample()
+sample.phase = SOLID
+"""
+
+
+def test_a_reused_item_still_has_the_global_object_that_its_methods_read(lv):
+    exec(SAMPLES, program := {"__name__": "__main__"})
+    sample = program["sample"]
+    samples = (sample for sample.temperature in range(3))
+    assert lv.map_sync(lambda each: each.is_solid(), samples) == [True] * 3
+
+
+def test_an_iterator_may_change_and_yield_an_object_that_the_function_reads(lv):
+    model = SimpleNamespace(rate=9, factor=2)
+    models = (model for model.rate in range(3))
+    with pytest.warns(UserWarning, match="model has changed"):
+        assert lv.map_sync(lambda each: each.rate * model.factor, models) == [0, 2, 4]
+
+
 def test_the_items_before_an_error_of_the_input_arrive_as_they_were(lv):
     row = [0]
     results = lv.imap(sum, (row for row[0] in (2, 1, 0) if 1 / row[0]), chunksize=5)

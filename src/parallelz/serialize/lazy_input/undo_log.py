@@ -4,6 +4,9 @@ Only objects that have changed are replaced by copies. All others keep their ide
 table that every item refers to is still sent once, and an item is still found in a dictionary
 that the function reads. The memory grows with the objects and their changes, not with how often
 an object occurs.
+
+A pickle of each row would be a simpler snapshot, but loading it also copies the unchanged
+objects of a changed item. Tasks notice that with ``is``, and a table is copied for each row.
 """
 
 from __future__ import annotations
