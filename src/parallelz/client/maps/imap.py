@@ -1,8 +1,14 @@
 """Lazy maps, which read their input while their tasks run.
 
 A `Feed` reads the input and submits it in groups, and each `Group` reads the results of its
-tasks. The three fronts decide when, and what an error does: `LazyMapIterator` here,
-`pool_jobs.PoolIterator`, and `executor.ExecutorMaps`.
+tasks. Three fronts decide when to read and what an error does. Each has its own window of
+tasks, because a task leaves it at a different time:
+
+* `LazyMapIterator` counts a task until its result is taken, which limits memory.
+* `pool.jobs.PoolIterator` counts it until it finishes, because a pool runs all tasks even if
+  nobody takes a result.
+* `executors.executor.ExecutorMaps` counts it until its result is taken, but tracks it until it
+  finishes, because ``shutdown`` also waits for maps that were dropped.
 """
 
 from __future__ import annotations
