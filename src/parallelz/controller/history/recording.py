@@ -584,20 +584,17 @@ class Recording:
         return min(failed_s, self._progress_s + max(unrecorded_s, STUCK_S))
 
     def _ack_unrecorded(self) -> None:
-        """Acknowledge everything unrecorded, because nothing was stored for too long."""
-        self._stop_holding_back()
+        """Acknowledge everything unrecorded, because recording has failed, and say why."""
+        self._is_holding_back = False
+        self._caught_up_count = -1
+        self._unclaimed.record_more()
+        self.pending_acks.release_all()
         why = self.trouble or "the recorder does not answer"
         after_s = self._clock() - self._progress_s
         self.notify(
             f"for {after_s:.0f} s nothing could be recorded: {why}. Tasks go on;"
             " what is not recorded would be lost with the controller"
         )
-
-    def _stop_holding_back(self) -> None:
-        self._is_holding_back = False
-        self._caught_up_count = -1
-        self._unclaimed.record_more()
-        self.pending_acks.release_all()
 
     def notify(self, text: str, *, is_about_loss: bool = True) -> None:
         """Warn the users of all clients that something may be lost, or explain a wait."""
@@ -723,12 +720,12 @@ class Recording:
             return
         if not self._is_given_up:
             self._is_given_up = True
-            self.trouble = f"the recorder fails: {error}. {self._restarts.verdict}"
-            self._stop_holding_back()
-            self.notify(
-                f"{self.trouble} Tasks go on, but are not recorded; fix the error and restart"
-                ' the cluster, or start it with store="none"'
+            self.trouble = (
+                f"the recorder fails: {error}. {self._restarts.verdict} Fix the error and"
+                ' restart the cluster, or start it with store="none"'
             )
+            self._restart_progress_clock()
+            self._ack_unrecorded()
         for number in (*self._own, *self._askers):
             self.answered(Reply(number, error=ErrorInfo("StoreError", self.trouble)), (), now_s)
 
