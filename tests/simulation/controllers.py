@@ -24,6 +24,7 @@ from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import PeerInfo
 from parallelz.store.argument_files import ArgumentFiles
+from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import ClusterSecrets
 from simulation.invariants import validate
 from simulation.network import ControllerKilled, Network
@@ -50,6 +51,11 @@ class WatchedRecording(Recording):
 
     has_let_go = False
     first_stored_s = math.inf
+
+    def __init__(self, *args, **kwargs) -> None:
+        super().__init__(*args, **kwargs)
+        # The contract expects a whole history in the end, however often recorders are killed.
+        self._restarts = RestartLimit(count_max=1000)
 
     def _settle(self) -> None:
         if self._acked:
