@@ -482,7 +482,7 @@ class Scheduler:
         text = loss_message(engine.info, event.cause)
         explained = loss_message(engine.info, self._memory.note_death(engine, event))
         left_s = self.board.planner.hosts.of[engine.id].end_s - self.board.now_s
-        advice = "" if engine.is_dismissed else advice_on_job(engine.info.peer, event, left_s)
+        advice = advice_on_job(engine.info.peer, event, left_s)
         lanes = list(engine.lanes)
         self.board.planner.remove(engine)
         self.roster.remove(engine, text)
