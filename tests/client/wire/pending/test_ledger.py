@@ -142,3 +142,18 @@ def test_answers_find_their_map_while_another_thread_closes_an_earlier_one(monke
     monkeypatch.setattr("parallelz.client.wire.pending.ledger.bisect_right", search_then_close)
     ledger.end_batch(succeeded(4, 5, 6, 7))
     assert None not in later.submissions[0].answers
+
+
+def test_an_abort_across_maps_spares_the_tasks_that_have_ended() -> None:
+    ledger = Ledger(ME)
+    maps = maps_in(ledger, 0, 4)
+    for each in maps:
+        each.close()
+    ledger.end_batch(succeeded(2))
+    times_s = [0.0] * 6
+    ledger.end_batch(BatchEnded(1, EngineId(-1), times_s, times_s, [b""] * 6, status="aborted"))
+    first, second = (each.submissions[0] for each in maps)
+    statuses = [answer and answer.status for answer in (*first.answers, *second.answers)]
+    assert statuses == [None, "aborted", "ok", *["aborted"] * 4, None]
+    assert list(ledger.awaited) == [0, 7]
+    assert [index for index, _ in first.notable_answers()] == [1, 3]

@@ -253,8 +253,7 @@ class Ledger:
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
         if ended.status == "aborted":
             aborted = Answer("aborted", engine_id, 0.0, 0.0, b"", now_s, retries)
-            for number in ended.each_number:
-                self._take(number, aborted)
+            self._abort(ended.each_number, aborted)
             return
         # Copies, so that a result which the user keeps holds no shared memory.
         numbers, items = ended.each_number, copied_out(with_frames(ended.data, frames))
@@ -279,6 +278,20 @@ class Ledger:
                 )
                 self.awaited.end_in_map(submission, count)
             place = end
+
+    def _abort(self, numbers: Sequence[int], answer: Answer) -> None:
+        place = 0
+        while place < len(numbers):
+            number, count = numbers[place], 1
+            is_single = number in self.awaited.singles
+            if is_single or (submission := self.awaited.map_of(number)) is None:
+                self._take(number, answer)
+            else:
+                count = _pending_count(submission, numbers[place:])
+                first = number - submission.first_number
+                submission.take_aborted(range(first, first + count), answer)
+                self.awaited.end_in_map(submission, count)
+            place += count
 
     def end_all(self, reason: str) -> None:
         """End all awaited tasks as lost."""

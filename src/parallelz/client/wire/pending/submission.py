@@ -334,20 +334,31 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     def take_slice(self, answer: SliceAnswer) -> None:
         """Store the answers of pending tasks of a map."""
-        assert self.several is not None
         indices = range(answer.first, answer.end)
         for index in [index for index in self.live or () if index in indices]:
             self._settle_live(index, answer.answer(index))
+        self._take_all(indices, answer, "ok")
+        self.free(indices)
+
+    def take_aborted(self, indices: range, answer: Answer) -> None:
+        """Store the one answer of pending tasks of a map that were aborted together."""
+        assert self.unsliced is not None
+        for index in [index for index in self.live or () if index in indices]:
+            self._settle_live(index, answer)
+        self.unsliced += indices
+        self._take_all(indices, answer, answer.status)
+
+    def _take_all(self, indices: range, answer: Answer | SliceAnswer, status: str) -> None:
+        assert self.several is not None
         count = len(indices)
-        self.several[answer.first : answer.end] = [answer] * count
+        self.several[indices.start : indices.stop] = [answer] * count
         self.pending_count -= count
         if not self.pending_count:
             self.definitions = ()
         for index in indices if self.inputs else ():
-            self._release_inputs(index, "ok")
+            self._release_inputs(index, status)
         if self.watchers or self.live_watchers:
             self._notify_watchers(*indices)
-        self.free(indices)
 
     def free(self, indices: Iterable[int], *, is_read: bool = False) -> None:
         """Drop the large ones of these results that nobody holds, if the map was split.
