@@ -22,3 +22,10 @@ def test_refusals_do_not_count_as_restarts():
     answers = [limit.allows_restart(now_s) for now_s in (0, 1, 2, 599, 600)]
     assert answers == [True, True, False, False, True]
     assert limit.verdict.startswith("It was restarted 2 times within 10 minutes")
+
+
+def test_a_process_that_is_killed_at_work_is_always_replaced():
+    limit = RestartLimit(count_max=2)
+    assert all(limit.allows_restart(second, killed_after_s=1.0) for second in range(100))
+    at_once = [limit.allows_restart(100.0, killed_after_s=0.1) for _ in range(3)]
+    assert at_once == [True, True, False]

@@ -73,6 +73,7 @@ from parallelz.store.record import (
     message_for,
 )
 from parallelz.system.clocks import awake_s
+from parallelz.system.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit
 
 logger = logging.getLogger(__name__)
@@ -440,7 +441,8 @@ class Recording:
             self._is_launch_due = True
             self._check_s = self._clock() + PROCESS_CHECK_PERIOD_S
             return
-        self._is_launch_due = False
+        self._is_launch_due, self._launched_s = False, self._clock()
+        self._launched_s = 0.0
         logger.info("= started the recorder (pid %d)", self._process.pid)
 
     # -- what it has -----------------------------------------------------------------------
@@ -712,7 +714,8 @@ class Recording:
         """Start another recorder. While the limit forbids that, let nobody wait for one."""
         self._note_failing()
         error = _last_words(dead) or f"it exited with code {code}; see the controller's log"
-        if self._restarts.allows_restart(now_s):
+        killed_after_s = now_s - self._launched_s if code == -SIGKILL else 0.0
+        if self._restarts.allows_restart(now_s, killed_after_s):
             logger.error("! the recorder ended with code %d; starting it again", code)
             if self._is_given_up:
                 self._is_given_up, self.trouble = False, ""

@@ -142,7 +142,8 @@ class LocalController(LaunchedController, LocalProcess):
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
         if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
             return False
-        self._may_restart = self._restart_limit.allows_restart(time.monotonic())
+        killed_after_s = lasted_s if returncode == -SIGKILL else 0.0
+        self._may_restart = self._restart_limit.allows_restart(time.monotonic(), killed_after_s)
         how = describe_code(returncode)
         if self._replace(self._changing_facts, how):
             return True
