@@ -171,6 +171,7 @@ class Recording:
         self._check_s = 0.0
         self._is_launch_due = False  # because the last start failed
         self._restarts = RestartLimit()
+        self._launched_s = 0.0
         self._is_given_up = False  # the recorder is dead, and the limit allows no other
         self._is_finishing = False
         self._sender = Sender(shares_memory=True)  # a recorder is on this host
@@ -442,7 +443,6 @@ class Recording:
             self._check_s = self._clock() + PROCESS_CHECK_PERIOD_S
             return
         self._is_launch_due, self._launched_s = False, self._clock()
-        self._launched_s = 0.0
         logger.info("= started the recorder (pid %d)", self._process.pid)
 
     # -- what it has -----------------------------------------------------------------------
