@@ -21,6 +21,7 @@ from parallelz.system import internals
 
 DIRECTORY, VARIABLES = "directory", "variables"
 
+_OF_CLIENT = frozenset(["IPYTHONDIR"])  # where it keeps profiles, saved maps and the cache
 _SETTING_VARIABLES = frozenset(["putenv", "unsetenv", "load_dotenv"])
 _CHANGING_MAPPINGS = frozenset(["update", "setdefault", "pop"])
 
@@ -121,6 +122,6 @@ def _named(variables: set[str], function: object, module_count: int) -> list[str
     flags = re.IGNORECASE if os.name == "nt" else re.NOFLAG
     return sorted(
         name
-        for name in variables
+        for name in variables - _OF_CLIENT
         if not is_of_engine(name) and re.search(rf"\b{re.escape(name)}\b", text, flags)
     )
