@@ -25,7 +25,7 @@ docs:  ## the documentation, in docs/_build/index.html; a warning is an error
 	python -m sphinx -W --keep-going -n -q docs docs/_build
 options:  ## copy the declarations of options to docs/configuration.md and `Cluster`
 	PYTHONPATH=. python docs/write_options.py
-	ruff format -q src/parallelz/cluster.py
+	ruff format -q src/parallelz/cluster/cluster.py
 sim:  ## whole clusters under faults: SEEDS of them, beginning with seed START
 	python tests/simulate.py --start $(START) --count $(SEEDS)
 bugs:  ## plant bugs in the core; which kinds of tests notice?

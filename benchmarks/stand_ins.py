@@ -22,7 +22,7 @@ from parallelz.ids import number_of, series_end, session_of
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import DropTasks, RunBatch, RunTask, TasksDropped
 from parallelz.protocol.roles import ToEngine
-from parallelz.system.descriptors import allow_open_files
+from parallelz.system.files.descriptors import allow_open_files
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.sockets import new_session_id
 

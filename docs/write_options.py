@@ -20,7 +20,7 @@ from parallelz.options.option import OptionField, options_of
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "configuration.md"
-CLUSTER = ROOT / "src" / "parallelz" / "cluster.py"
+CLUSTER = ROOT / "src" / "parallelz" / "cluster" / "cluster.py"
 
 # The section whose rows another one does not repeat.
 LIKE = {"SGE": "Slurm", "Kubernetes": "Slurm", "SSHController": "SSH"}

@@ -28,7 +28,7 @@ from hypothesis import settings as hypothesis_settings
 from parallelz import settings
 from parallelz.engine.preloading import choice
 from parallelz.serialize.modules import program_settings
-from parallelz.system.process_signals import HANG_UP
+from parallelz.system.processes.process_signals import HANG_UP
 
 if sys.platform != "win32":
     import resource

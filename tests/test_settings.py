@@ -10,7 +10,7 @@ from helpers_systems import HOME, is_private, open_to_everyone
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.system.privacy import user_tag
+from parallelz.system.files.privacy import user_tag
 
 
 @pytest.fixture

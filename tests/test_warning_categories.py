@@ -8,7 +8,7 @@ import pytest
 
 import parallelz
 from parallelz import ClusterWarning, DataLossWarning, ParallelzWarning
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 
 
 @pytest.mark.parametrize("selected", [UserWarning, ParallelzWarning, DataLossWarning])

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import importlib
 
-from parallelz import moved_modules
-from parallelz.system.joblib_hook import register_with_joblib
+from parallelz.compat import moved_modules
+from parallelz.system.python.joblib_hook import register_with_joblib
 
 __version__ = "0.4.0"
 version_info = (0, 4, 0)
@@ -78,7 +78,7 @@ _HOMES = {
     "UsageWarning": "parallelz.warning_categories",
     "ViewExecutor": "parallelz.client.executors.executor",
     "bind_kernel": "parallelz.engine.kernel.binding",
-    "cores": "parallelz.system.cores",
+    "cores": "parallelz.system.machine.cores",
     "delete_saved": "parallelz.client.saved.reading",
     "depend": "parallelz.serialize.conditions",
     "dependent": "parallelz.serialize.conditions",
@@ -109,9 +109,9 @@ def __getattr__(name: str) -> object:
     if name in ("client", "dependency", "error", "errors"):
         return importlib.import_module(f"parallelz.{name}")
     if name in ("KernelError", "TimeoutError"):  # as in ipyparallel
-        return getattr(importlib.import_module("parallelz.error"), name)
+        return getattr(importlib.import_module("parallelz.compat.error"), name)
     if name not in _HOMES:
-        from parallelz.former_names import advice_on
+        from parallelz.compat.former_names import advice_on
 
         raise AttributeError(
             advice_on(name) or f"module {__name__!r} has no attribute {name!r}"

@@ -53,7 +53,7 @@ from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
 from parallelz.serialize.references import Reference
 from parallelz.store.result_cache import Cache
-from parallelz.system.cores import cores
+from parallelz.system.machine.cores import cores
 from parallelz.warning_categories import (
     ClusterWarning,
     CorrectnessWarning,

@@ -31,8 +31,9 @@ from typing import Literal
 
 from parallelz.errors import ClusterError
 from parallelz.options.values import named, to_path, to_text
-from parallelz.system import files, privacy
-from parallelz.system.mappings import HAS_MEMORY_FILES, MEMORY_DIR
+from parallelz.system import files
+from parallelz.system.files import privacy
+from parallelz.system.memory.mappings import HAS_MEMORY_FILES, MEMORY_DIR
 
 logger = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import LaunchedFacts, ProcessId
 from parallelz.launch.local.engines import keep_previous
 from parallelz.settings import connection_file
-from parallelz.system.process_signals import HANG_UP, send_signal
+from parallelz.system.processes.process_signals import HANG_UP, send_signal
 from parallelz.transport.addresses import NetworkOptions
 
 pytestmark = pytest.mark.process

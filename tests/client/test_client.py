@@ -30,7 +30,7 @@ from parallelz.ids import EngineId
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import AskStacks, AskState, Reply
 from parallelz.settings import shared_memory_root
-from parallelz.system.own_signals import signal_main_thread
+from parallelz.system.processes.own_signals import signal_main_thread
 from parallelz.transport.shared_memory import make_directory
 
 

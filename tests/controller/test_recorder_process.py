@@ -35,7 +35,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.system.process_signals import send_signal
+from parallelz.system.processes.process_signals import send_signal
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context
 

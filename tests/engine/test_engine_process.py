@@ -36,7 +36,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.outputs import Outputs
 from parallelz.serialize import payload
 from parallelz.serialize.inputs import TaskInput
-from parallelz.system.process_signals import send_signal
+from parallelz.system.processes.process_signals import send_signal
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("supervisor")]
 
@@ -196,7 +196,7 @@ def test_a_task_is_interrupted_even_if_the_first_signal_is_lost(
 ) -> None:
     code = f"""
 import pathlib, signal
-from parallelz.system.own_signals import INTERRUPT_SIGNAL
+from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL
 engines = signal.getsignal(INTERRUPT_SIGNAL)
 signal.signal(INTERRUPT_SIGNAL, lambda *_: signal.signal(INTERRUPT_SIGNAL, engines))
 pathlib.Path({str(tmp_path / "gate")!r}).read_text()

@@ -13,7 +13,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import engine_sets
 from parallelz.launch.engine_sets import EngineSets
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 
 
 def changing_facts() -> AbstractContextManager[Any]:
@@ -48,7 +48,7 @@ def test_nobody_waits_for_engines_that_could_not_be_started(
     monkeypatch.setattr(engine_sets, "engine_launcher", lambda _: launcher)
     facts = SimpleNamespace(is_stopping=False, engine_sets={})
     sets = EngineSets(lambda: nullcontext(facts))  # type: ignore[arg-type, return-value]
-    place = Place(Path(), "", None, "")
+    place = LaunchContext(Path(), "", None, "")
     with pytest.raises(ClusterError, match="the queue is closed"):
         sets.launch(place, 1, None, EngineOptions(), launcher="slurm", launcher_options={})
     assert not sets.may_get_engines()

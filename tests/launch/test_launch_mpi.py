@@ -9,12 +9,12 @@ import pytest
 from parallelz import Cluster
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.mpi import MPIEngines
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 
-PLACE = Place(Path("/p"), "7", 42)
+PLACE = LaunchContext(Path("/p"), "7", 42)
 
 
 def test_each_rank_is_an_engine(monkeypatch) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from parallelz.launch.launcher import describe_code, describe_end
-from parallelz.system.log_tee import last_lines
+from parallelz.system.output.log_tee import last_lines
 
 
 def test_only_the_end_of_a_log_is_shown(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.slurm import SlurmEngines
 from parallelz.launch.batch.system import Job
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.retry_limit import Attempts
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
@@ -47,7 +47,7 @@ class FakeQueue:
 
 def started(tmp_path: Path, *, restart: bool = True, **options: Any) -> Any:
     engines: Any = SlurmEngines(
-        Place(tmp_path, "", None),
+        LaunchContext(tmp_path, "", None),
         2,
         options=EngineOptions(restart=restart),
         launcher_options=options,

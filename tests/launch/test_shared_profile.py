@@ -23,14 +23,15 @@ from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file, clusters, file_locks
 from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts
-from parallelz.system import files, pids
-from parallelz.system.mounts import Mount
+from parallelz.system import files
+from parallelz.system.files.mounts import Mount
+from parallelz.system.processes import pids
 from parallelz.transport.sockets import host_id, is_this_host
 
 ON_ANOTHER_HOST = """
 import pathlib, socket, sys
 from parallelz.launch import cluster_file, file_locks
-from parallelz.system.mounts import Mount
+from parallelz.system.files.mounts import Mount
 socket.gethostname = lambda: sys.argv[2]
 cluster_file.host_id = lambda: "another kernel"
 if sys.argv[3]:

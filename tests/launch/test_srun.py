@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from parallelz import Cluster, ClusterError
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.srun import SrunEngines
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
@@ -38,7 +38,7 @@ def test_each_node_gets_engines_according_to_its_cores(
     monkeypatch.setenv("SLURM_NTASKS", "20")  # srun must not see this
     assert [SrunEngines.default_count({"cores": cores}) for cores in (1, 3)] == [20, 5]
     engines = SrunEngines(
-        Place(tmp_path, "", None), n, launcher_options={"python": "my python"}
+        LaunchContext(tmp_path, "", None), n, launcher_options={"python": "my python"}
     )
     command = engines._command(str(tmp_path / "the $(logs)"))
     assert subprocess.check_output(command, text=True).splitlines()[1:] == started

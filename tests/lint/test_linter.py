@@ -8,7 +8,7 @@ import pytest
 
 from parallelz import CorrectnessWarning
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.lint.guard import guarded
+from parallelz.lint.failsafe import findings_of
 from parallelz.lint.linter import Linter, watching_variables
 from parallelz.serialize import payload
 from parallelz.serialize.functions.cache import DefinitionCache
@@ -82,6 +82,6 @@ def test_the_error_of_a_signal_handler_is_no_failure_of_a_check():
     before = signal.signal(signal.SIGTERM, time_out)
     try:
         with pytest.raises(TimeoutError):
-            guarded(signal.raise_signal, signal.SIGTERM)
+            findings_of(signal.raise_signal, signal.SIGTERM)
     finally:
         signal.signal(signal.SIGTERM, before)

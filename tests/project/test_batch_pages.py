@@ -10,7 +10,7 @@ import pytest
 from parallelz.engine.options import EngineOptions
 from parallelz.launch.batch.job import job_script
 from parallelz.launch.kubernetes.manifests import TEMPLATE
-from parallelz.launch.launcher import Place, engine_launcher, to_options
+from parallelz.launch.launcher import LaunchContext, engine_launcher, to_options
 
 PAGES = Path(__file__).parents[2] / "docs"
 PROFILE = Path("/home/ada/.ipython/profile_default")
@@ -39,7 +39,7 @@ def test_a_section_shows_the_head_of_the_script_that_the_example_makes(name: str
         EngineOptions(),
         ENGINES_COUNT,
         PROFILE / "log" / "engines-1" / "job-1.log",
-        place=Place(PROFILE, "", None),
+        place=LaunchContext(PROFILE, "", None),
         set_id="1",
     )
     head = [line for line in script.splitlines() if line in shown.splitlines()]

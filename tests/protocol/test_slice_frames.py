@@ -24,7 +24,7 @@ from parallelz.protocol.slices import (
     sizes_of,
     with_frames,
 )
-from parallelz.transport.pool import Pool
+from parallelz.transport.arena import Arena
 from parallelz.transport.shared_memory import Leases
 
 DATA = [b"\x80" + bytes([size % 251]) * size for size in (3000, 5, 20_000, 2500, 4000)]
@@ -33,8 +33,8 @@ BOUNDS = array("q", accumulate(map(len, DATA), initial=100)).tobytes()
 
 @pytest.fixture
 def items(tmp_path, monkeypatch):
-    monkeypatch.setattr("parallelz.transport.pool.USED_MAX", 1.0)  # however full the disk is
-    pool = Pool(tmp_path, "me")
+    monkeypatch.setattr("parallelz.transport.arena.USED_MAX", 1.0)  # however full the disk is
+    pool = Arena(tmp_path, "me")
     pool.pack([b"an earlier slice"])
     yield Pickles(BOUNDS, pool.pack(DATA))
     pool.close()

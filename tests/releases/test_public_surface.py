@@ -15,7 +15,7 @@ import pytest
 from helpers_releases import HERE, RELEASES, for_each_release
 
 import parallelz
-from parallelz import moved_modules
+from parallelz.compat import moved_modules
 
 
 def offered(release: Path, *kinds: str) -> list[str]:

@@ -34,7 +34,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.roles import ToRecorder, ToSupervisor
 from parallelz.store.interface import Run
 from parallelz.store.recorder import Recorder
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.process_signals import SIGKILL
 from simulation.history import WitnessStore
 from simulation.network import Network, SimLink
 from simulation.timeline import Loop, Timeline

@@ -11,7 +11,7 @@ from helpers_systems import set_mode
 from parallelz import Cache, CannotCache
 from parallelz.cli.ipclusterz import main
 from parallelz.store.result_cache import Shelf
-from parallelz.system.privacy import access_of
+from parallelz.system.files.privacy import access_of
 
 DIGEST = bytes(16)
 KEYS = [bytes([number]) * 16 for number in range(4)]

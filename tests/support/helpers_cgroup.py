@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.system.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
+from parallelz.system.machine.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
 
 TIMEOUT_S = 120
 

@@ -34,7 +34,7 @@ from parallelz.protocol.slices import payload_of, with_frames
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.payload import dump, load
-from parallelz.system.own_signals import signal_main_thread
+from parallelz.system.processes.own_signals import signal_main_thread
 from parallelz.transport.peer import PeerPoller
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import Waker, term_context

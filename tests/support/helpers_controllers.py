@@ -17,7 +17,7 @@ from helpers_processes import survivors, words_of
 
 from parallelz import Client, Cluster, settings
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.privacy import access_of
+from parallelz.system.files.privacy import access_of
 from parallelz.transport.security import read_connection_file
 
 TIMEOUT_S = 60

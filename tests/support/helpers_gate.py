@@ -18,7 +18,7 @@ def wait_at(gate: Path) -> None:
 
 def append(log: Path, text: str) -> None:
     """Add to a file. On Windows, plain appends of several processes overwrite each other."""
-    from parallelz.system.file_locks import locked
+    from parallelz.system.files.file_locks import locked
 
     with open(log, "ab", buffering=0) as file, locked(file.fileno()):
         file.write(text.encode())

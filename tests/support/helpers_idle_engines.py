@@ -12,7 +12,7 @@ from parallelz import settings
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import Goodbye
 from parallelz.protocol.roles import ToEngine
-from parallelz.system.descriptors import allow_open_files
+from parallelz.system.files.descriptors import allow_open_files
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import Waker, new_session_id

@@ -16,7 +16,7 @@ import pytest
 from helpers_processes import children_of, words_of
 
 from parallelz import Client, Cluster, CompositeError, EngineError
-from parallelz.system.pids import process_started
+from parallelz.system.processes.pids import process_started
 
 TIMEOUT_S = 60
 N = 2

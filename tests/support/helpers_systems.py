@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from parallelz.system import privacy
+from parallelz.system.files import privacy
 
 WINDOWS = sys.platform == "win32"
 

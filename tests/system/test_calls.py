@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from parallelz.system.calls import PIPE_BYTES, copying_to, open_pidfd
-from parallelz.system.memory_files import new_memory_file
+from parallelz.system.memory.memory_files import new_memory_file
 
 pytestmark = pytest.mark.linux(reason="only Linux has these")
 

@@ -10,7 +10,7 @@ from helpers_systems import OWN_TERMINAL, WINDOWS
 
 PROGRAM = """
 import ctypes, msvcrt, os, sys
-from parallelz.system.streams import outlive_readers
+from parallelz.system.output.streams import outlive_readers
 os.dup2(os.open("CONOUT$", os.O_RDWR), 1)
 sys.stdout = open(1, "w", closefd=False)
 outlive_readers()

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from parallelz.store.sqlite.file import open_for_writing
-from parallelz.system import descriptors, files, syncing
+from parallelz.system import files
+from parallelz.system.files import descriptors, syncing
 
 pytestmark = pytest.mark.posix(reason="it fakes calls of POSIX")
 

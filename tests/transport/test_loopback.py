@@ -6,7 +6,7 @@ import pytest
 import zmq
 
 from parallelz.protocol.connection import Heartbeat
-from parallelz.system.descriptors import allow_open_files
+from parallelz.system.files.descriptors import allow_open_files
 from parallelz.transport import security
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.frames import read_monitor

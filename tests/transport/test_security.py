@@ -12,7 +12,7 @@ from parallelz import Client
 from parallelz.errors import ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.settings import connection_file, make_profile_dir
-from parallelz.system.privacy import command_to_close
+from parallelz.system.files.privacy import command_to_close
 from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.security import (

@@ -18,12 +18,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import BinaryIO, TextIO, cast
 
-from parallelz.system import children
-from parallelz.system.commands import module_command
-from parallelz.system.forks import FORKS_SAFELY, flush_streams, fork
-from parallelz.system.process_groups import lead_session
-from parallelz.system.process_signals import send_signal
-from parallelz.system.streams import redirect
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes import children
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.forks import FORKS_SAFELY, flush_streams, fork
+from parallelz.system.processes.process_groups import lead_session
+from parallelz.system.processes.process_signals import send_signal
 
 READY = b"ready\n"
 _READY_VARIABLE = "PARALLELZ_READY_PIPE"  # marks the program that runs the command again

@@ -22,15 +22,15 @@ from parallelz import settings
 from parallelz.cli import background, common, configured
 from parallelz.cli.watching import client_of
 from parallelz.cluster import Cluster
-from parallelz.control.other_nodes import stop_through_controller
+from parallelz.cluster.other_nodes import stop_through_controller
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file, clusters, visitors
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, Launcher
 from parallelz.protocol.safe_strings import counted
-from parallelz.system import streams
 from parallelz.system.files import open_fd
+from parallelz.system.output import streams
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes
 SIGNAL_CHECK_PERIOD_S = 0.5
@@ -43,7 +43,9 @@ def start(args: argparse.Namespace) -> int:
     common.end_on_signals()
     leave = background.enter(args.argv) if args.daemonize and not args.host else None
     logging.basicConfig(format="ipclusterz: %(message)s")
-    logging.getLogger("parallelz.scaling").setLevel(logging.INFO)  # why engines come and go
+    logging.getLogger("parallelz.cluster.scaling").setLevel(
+        logging.INFO
+    )  # why engines come and go
     cluster = Cluster(
         **common.site_arguments(args),
         config=configured.read(args),

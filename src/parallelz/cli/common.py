@@ -12,18 +12,18 @@ from pathlib import Path
 from typing import Any, NoReturn, TextIO
 
 from parallelz import settings
+from parallelz.compat.former_names import advice_on
 from parallelz.controller import options as controller_options
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError, ParallelzError
-from parallelz.former_names import advice_on
 from parallelz.launch.config.sections import MisusedOption, keywords
 from parallelz.options.flags import add_flags, refusing
 from parallelz.options.history import POSTGRESQL, is_postgresql, to_store
 from parallelz.options.values import nearest
 from parallelz.protocol.safe_strings import printable
-from parallelz.system import streams
-from parallelz.system.own_process import quoted_for_user
-from parallelz.system.process_signals import HANG_UP, receive_signals
+from parallelz.system.output import streams
+from parallelz.system.processes.own_process import quoted_for_user
+from parallelz.system.processes.process_signals import HANG_UP, receive_signals
 
 DONE, FAILED, MISUSED, ALREADY_STARTED, ALREADY_STOPPED = 0, 1, 2, 10, 11
 INTERRUPTED = 128 + signal.SIGINT

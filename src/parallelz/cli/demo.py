@@ -42,7 +42,7 @@ from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.cluster import Cluster
 from parallelz.errors import ParallelzError
-from parallelz.system.own_process import quoted_for_user
+from parallelz.system.processes.own_process import quoted_for_user
 
 OUTPUT_DIR = "parallelz-demo"
 PROFILE = "profile"  # of our own, in a temporary directory

@@ -14,8 +14,8 @@ from pathlib import Path
 from parallelz import settings
 from parallelz.cli import common, configured
 from parallelz.options.option import to_json
-from parallelz.system import streams
-from parallelz.system.parenthood import is_orphan
+from parallelz.system.output import streams
+from parallelz.system.processes.parenthood import is_orphan
 
 DESCRIPTION = """\
 Run only a controller, the process that engines and clients connect to. It runs until Ctrl-C.

@@ -16,7 +16,7 @@ from parallelz.cli import common, configured
 from parallelz.engine.options import IpenginezOptions, restart_with_hash_seed
 from parallelz.options.flags import add_flags
 from parallelz.options.option import as_flags, changed, to_json
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 LOG_AGE_MAX_S = 30 * 24 * 3600
 

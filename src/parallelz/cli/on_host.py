@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import IO, Any
 
 from parallelz.cli import common
-from parallelz.system import children
-from parallelz.system.commands import module_command
+from parallelz.system.processes import children
+from parallelz.system.processes.commands import module_command
 from parallelz.transport.login.multiplexer import in_thread
 from parallelz.transport.login.script import Site
 from parallelz.transport.login.visit import Visit

@@ -69,9 +69,9 @@ if TYPE_CHECKING:
     from parallelz.client.performance.past_run import Chosen
     from parallelz.client.performance.profile import Profile
     from parallelz.client.performance.stacks import StacksNow
-    from parallelz.client.pool.view_pool import ViewPool
     from parallelz.client.sidecars.dask_cluster import DaskCluster
     from parallelz.client.sidecars.ray_cluster import RayCluster
+    from parallelz.client.view_pool.pool import ViewPool
 
 __tracebackhide__ = is_parallelz_error
 
@@ -336,7 +336,7 @@ class Client:
         initargs: Iterable[object] = (),
     ) -> ViewPool:
         """Return all engines with the interface of `multiprocessing.Pool`; see `Pool`."""
-        from parallelz.client.pool.view_pool import ViewPool
+        from parallelz.client.view_pool.pool import ViewPool
 
         return ViewPool(self.load_balanced_view(), initializer, initargs)
 

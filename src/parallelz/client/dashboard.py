@@ -15,8 +15,8 @@ from parallelz import settings
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system import children
-from parallelz.system.commands import module_command
+from parallelz.system.processes import children
+from parallelz.system.processes.commands import module_command
 from parallelz.transport.security import read_connection_file
 
 END_TIMEOUT_S = 5.0

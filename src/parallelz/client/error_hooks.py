@@ -16,7 +16,7 @@ from parallelz.errors import ParallelzError, RemoteError, rendered_traceback
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
 from parallelz.serialize.modules import user_modules
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 
 def give_hints() -> None:

@@ -41,7 +41,7 @@ from parallelz.store.query import (
     statuses_named,
 )
 from parallelz.store.rows import PENDING
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 ALL = "all"

@@ -43,7 +43,7 @@ from parallelz.serialize.modules.script import script_globals
 from parallelz.serialize.mutable_members import is_mutable
 from parallelz.serialize.payload import PLAIN, Call, Payload, dump
 from parallelz.serialize.writable_arrays import wanting_writable
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
 

@@ -38,7 +38,7 @@ from parallelz.store.restored import (
     RestoredFunction,
     frames_in,
 )
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request

@@ -23,8 +23,8 @@ from parallelz.ids import EngineId
 from parallelz.ipython_shell import is_notebook
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import brief_repr, counted
-from parallelz.system.paths import with_slashes
-from parallelz.system.warn_user import warn_user
+from parallelz.system.files.paths import with_slashes
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 FUNCTIONS_COUNT_MAX = 3

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, NoReturn, TypeVar
 
-from parallelz.former_names import advice_on
+from parallelz.compat.former_names import advice_on
 
 T = TypeVar("T")
 

@@ -1,4 +1,4 @@
-"""Aliases with which programs for ipyparallel run after a change of the import.
+"""What serves only programs for ipyparallel or for earlier releases. It adds no behaviour.
 
-Nothing here adds behaviour. `former_names` has advice for the names that have no equivalent.
+`moved_modules` serves old import paths, and `former_names` has advice for names that are gone.
 """

@@ -71,8 +71,8 @@ from parallelz.protocol.roles import (
     FromRecorder,
     FromSupervisor,
 )
-from parallelz.system.clocks import awake_s
-from parallelz.system.parenthood import is_orphan
+from parallelz.system.machine.clocks import awake_s
+from parallelz.system.processes.parenthood import is_orphan
 from parallelz.transport.host_router import HostRouter, MessageRouter, open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker

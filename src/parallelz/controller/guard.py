@@ -26,13 +26,14 @@ from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.options.option import from_json
-from parallelz.system import file_locks, files
+from parallelz.system import files
 from parallelz.system.calls import never_block, signal_pipe
-from parallelz.system.log_tee import LOG_FORMAT
-from parallelz.system.privacy import is_private, make_private_dir
-from parallelz.system.process_groups import lead_group, own_group, signal_group
-from parallelz.system.process_signals import SIGCHLD, SIGKILL
-from parallelz.system.streams import redirect
+from parallelz.system.files import file_locks
+from parallelz.system.files.privacy import is_private, make_private_dir
+from parallelz.system.output.log_tee import LOG_FORMAT
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes.process_groups import lead_group, own_group, signal_group
+from parallelz.system.processes.process_signals import SIGCHLD, SIGKILL
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import (

@@ -38,10 +38,10 @@ from parallelz.protocol.messages import (
     SayHello,
     Welcome,
 )
-from parallelz.system.descriptors import LIMIT_ADVICE, open_files_max
-from parallelz.system.job_control import advice_for_stopped
-from parallelz.system.pids import state_of
-from parallelz.system.shell_scripts import setup_failures
+from parallelz.system.files.descriptors import LIMIT_ADVICE, open_files_max
+from parallelz.system.processes.job_control import advice_for_stopped
+from parallelz.system.processes.pids import state_of
+from parallelz.system.processes.shell_scripts import setup_failures
 from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.sockets import host_id
 from parallelz.transport.zmq_server import Arrival, Line

@@ -13,7 +13,7 @@ from parallelz.options.option import Option, as_arguments, as_flags
 from parallelz.options.scheduler import SchedulerOptions
 from parallelz.options.values import to_count, to_grace, to_seconds
 from parallelz.protocol.connection import Heartbeat
-from parallelz.system.commands import module_command
+from parallelz.system.processes.commands import module_command
 from parallelz.transport.addresses import NetworkOptions
 
 

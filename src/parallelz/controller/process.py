@@ -31,12 +31,12 @@ from parallelz.options.history import HistoryOptions, to_store
 from parallelz.options.option import as_arguments, from_json
 from parallelz.options.scheduler import UnknownScheme
 from parallelz.store.argument_files import ArgumentFiles
-from parallelz.system import children
-from parallelz.system.commands import module_command
-from parallelz.system.descriptors import allow_open_files
-from parallelz.system.job_control import write_to_stderr_of
-from parallelz.system.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
-from parallelz.system.process_signals import receive_signals, wake_for_signals
+from parallelz.system.files.descriptors import allow_open_files
+from parallelz.system.output.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
+from parallelz.system.processes import children
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.job_control import write_to_stderr_of
+from parallelz.system.processes.process_signals import receive_signals, wake_for_signals
 from parallelz.transport.security import (
     ClusterSecrets,
     read_secrets,

@@ -29,9 +29,9 @@ from parallelz.protocol.messages import AskHistory, Goodbye, Message, Refused, S
 from parallelz.protocol.roles import ToRecorder
 from parallelz.store.interface import Run, Store
 from parallelz.store.recorder import Recorder
-from parallelz.system.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
-from parallelz.system.own_process import lower_priority
-from parallelz.system.parenthood import die_with_parent, is_parent
+from parallelz.system.output.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
+from parallelz.system.processes.own_process import lower_priority
+from parallelz.system.processes.parenthood import die_with_parent, is_parent
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import term_context

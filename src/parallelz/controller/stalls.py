@@ -126,9 +126,9 @@ class QueuedJobs:
 class DeadlockDetector:
     """Detects tasks that wait for tasks for which no engine is free, and warns their users.
 
-    A task that waits in its main thread lends its engine (`system.lending`). A task that waits
-    in another way, such as in a coroutine, cannot. If every engine runs such a task, nothing
-    moves.
+    A task that waits in its main thread lends its engine (`system.python.lending`). A task that
+    waits in another way, such as in a coroutine, cannot. If every engine runs such a task,
+    nothing moves.
     """
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:

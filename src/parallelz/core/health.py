@@ -13,10 +13,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 
+from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch, Failure
 from parallelz.core.events import Warn
 from parallelz.ids import EngineId, SessionId
-from parallelz.lru import LRU
 from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.safe_strings import clip
 
@@ -29,7 +29,7 @@ PAUSE_MAX_S = 600.0
 FUNCTIONS_COUNT_MAX = 256
 ERROR_LENGTH_MAX = 300
 
-Place = EngineId | str
+EngineOrHost = EngineId | str
 """An engine, or a `PeerInfo.host_id`."""
 
 
@@ -57,10 +57,10 @@ class Records:
     """The records of one function."""
 
     def __init__(self) -> None:
-        self.by_place: dict[Place, Record] = {}
+        self.by_place: dict[EngineOrHost, Record] = {}
         self.ok_count = 0
         self.chance_count = 0  # failures on engines on which it succeeded afterwards
-        self.warned: set[tuple[Place, SessionId]] = set()
+        self.warned: set[tuple[EngineOrHost, SessionId]] = set()
 
     def is_beyond_chance(self, record: Record) -> bool:
         """Return whether a place has more strikes than a merely flaky function would cause."""
@@ -102,7 +102,7 @@ class Health:
         earlier = [each for each in task.failures if each != failure]
         task.failures = (*earlier, failure)
         host = engine.peer.host
-        names: dict[Place, str] = {
+        names: dict[EngineOrHost, str] = {
             failure.engine_id: f"engine {engine.engine_id} on {host}",
             failure.host_id: f"host {host}",
         }
@@ -159,7 +159,7 @@ class Health:
                 record.until_s = record.pause_s = 0.0
                 self.due_s = -math.inf
 
-    def _struck(self, records: Records, task: Batch) -> Iterator[tuple[Place, Record]]:
+    def _struck(self, records: Records, task: Batch) -> Iterator[tuple[EngineOrHost, Record]]:
         """Count the strikes of a task that has succeeded; yield the places with too many."""
         for failure in task.failures:
             host = records.by_place.get(failure.host_id)
@@ -178,9 +178,9 @@ class Health:
         for records in self.by_function.values():
             records.by_place.pop(engine_id, None)
 
-    def paused(self, now_s: float) -> dict[str, dict[Place, Record]]:
+    def paused(self, now_s: float) -> dict[str, dict[EngineOrHost, Record]]:
         """Return the places that get no tasks now, by function."""
-        found: dict[str, dict[Place, Record]] = {}
+        found: dict[str, dict[EngineOrHost, Record]] = {}
         self.due_s = math.inf
         for function, records in self.by_function.items():
             for place, record in records.by_place.items():

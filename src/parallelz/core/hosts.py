@@ -13,10 +13,10 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.ids import EngineId
-from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import PeerInfo, TaskOptions
 

@@ -28,7 +28,7 @@ from typing import NamedTuple
 from parallelz.core.batch import Batch
 from parallelz.core.events import Action, Warn
 from parallelz.core.headroom import Headroom, spare_bytes
-from parallelz.core.health import PAUSE_MAX_S, Health, Place, Record
+from parallelz.core.health import PAUSE_MAX_S, EngineOrHost, Health, Record
 from parallelz.core.hosts import Host, Hosts, memory_limit_of, options_of
 from parallelz.core.needs import Needs
 from parallelz.core.roster import Engine, Lane, Roster
@@ -109,7 +109,7 @@ class Planner:
         self.health = Health(lambda host_id: len(self.hosts.on_machine(host_id)))
         self.is_needed = self.has_misfits = False
         self.claims: dict[Host, Claim] = {}
-        self.paused: dict[str, dict[Place, Record]] = {}
+        self.paused: dict[str, dict[EngineOrHost, Record]] = {}
         self._barred: dict[str, frozenset[EngineId]] = {}  # by function: the paused engines
         self._aside: dict[str, frozenset[EngineId]] = {}  # those of them that are set aside
         self._doubted: dict[Digest, frozenset[EngineId]] = {}  # until the next `plan`
@@ -522,7 +522,7 @@ class Planner:
                     lane.exclude(barred, lane.spared)
                     roster.awake[lane] = None
 
-    def _engines_in(self, places: list[Place]) -> frozenset[EngineId]:
+    def _engines_in(self, places: list[EngineOrHost]) -> frozenset[EngineId]:
         hosts = (self.hosts.on_machine(place) for place in places if isinstance(place, str))
         engine_ids = (place for place in places if not isinstance(place, str))
         return frozenset([*engine_ids, *(engine.id for host in hosts for engine in host)])

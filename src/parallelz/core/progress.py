@@ -10,8 +10,8 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import islice
 
+from parallelz.containers.lru import LRU
 from parallelz.ids import SessionId, task_id_of
-from parallelz.lru import LRU
 from parallelz.protocol.answers import Progress
 from parallelz.protocol.messages import SubmitMap, SubmitMessage, SubmitTask
 from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state

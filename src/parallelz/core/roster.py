@@ -20,6 +20,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from parallelz.containers.lru import LRU
 from parallelz.core import credit
 from parallelz.core.batch import Batch, Chain
 from parallelz.core.credit import MOMENT_S, PERIOD_MIN_S, PLACED_COUNT_MAX, PREFETCH_S
@@ -30,7 +31,6 @@ from parallelz.core.needs import ANY, Needs, needs_of
 from parallelz.core.placement import Draw, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
-from parallelz.lru import LRU
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
 from parallelz.protocol.safe_strings import clip
 

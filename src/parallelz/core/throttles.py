@@ -17,13 +17,13 @@ import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch
 from parallelz.core.events import Warn
 from parallelz.core.health import name_in
 from parallelz.core.hosts import Host, HostKey, Hosts
 from parallelz.core.roster import Engine, Roster
 from parallelz.ids import SessionId
-from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import MEMORY_REMEDY

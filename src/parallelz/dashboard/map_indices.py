@@ -21,14 +21,14 @@ Find = Callable[..., list[Record]]
 """Finds records, like `Store.query`."""
 
 
-class Place(NamedTuple):
+class MapPosition(NamedTuple):
     """Where a task is in its map."""
 
     item: int  # the index of its item; in a map with chunks, of its first item
     chunksize: int  # 0: unknown, and `item` counts tasks
 
 
-def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]:
+def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPosition]:
     """Return the places of tasks by id, for records with `KEYS`.
 
     Tasks are left out if they are not part of a map, or if the history may have lost its start.
@@ -39,7 +39,7 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]
     neighbours = find({"msg_id": {"$in": beside}}, KEYS) if beside else []
     calls = {record["msg_id"]: _call(record) for record in neighbours}
     starts: dict[tuple[object, ...], tuple[int, int] | None] = {}
-    places: dict[object, Place] = {}
+    places: dict[object, MapPosition] = {}
     for record in balanced:
         call = _call(record)
         if not any(calls.get(_beside(record, step)) == call for step in (-1, 1)):
@@ -48,7 +48,9 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]
             starts[call] = _start(call, find)
         if start := starts[call]:
             first, size = start
-            places[record["msg_id"]] = Place((_number(record) - first) * (size or 1), size)
+            places[record["msg_id"]] = MapPosition(
+                (_number(record) - first) * (size or 1), size
+            )
     return places
 
 

@@ -37,7 +37,7 @@ from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
 from parallelz.store.restored import frames_in
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
-from parallelz.system.terminal_lines import as_shown
+from parallelz.system.output.terminal_lines import as_shown
 
 FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task

@@ -19,8 +19,8 @@ from parallelz.client.dashboard import Opened, Order
 from parallelz.dashboard.access import Access, is_in_jupyter
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.errors import ClusterError, ParallelzError
-from parallelz.system.own_process import has_desktop, lower_priority
-from parallelz.system.streams import redirect
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes.own_process import has_desktop, lower_priority
 
 LOOPBACK = "127.0.0.1"
 EVERYWHERE = ("0.0.0.0", "::")

@@ -59,20 +59,20 @@ from parallelz.serialize.functions.definitions import DefinedFunction, FunctionT
 from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.reducers.arrays import is_left_alone
-from parallelz.system import internals
-from parallelz.system.lending import lenders
-from parallelz.system.memory import available_bytes
-from parallelz.system.own_signals import (
+from parallelz.system.memory.limits import available_bytes
+from parallelz.system.processes.own_signals import (
     INTERRUPT_SIGNAL,
     call_in_children,
     wakers,
 )
-from parallelz.system.packages import first_package_listing
-from parallelz.system.signal_actions import Handler
-from parallelz.system.timers import stop_alarm, without_alarm
+from parallelz.system.python import internals
+from parallelz.system.python.lending import lenders
+from parallelz.system.python.packages import first_package_listing
+from parallelz.system.signals.signal_actions import Handler
+from parallelz.system.signals.timers import stop_alarm, without_alarm
+from parallelz.transport.arena import Arena
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink, PeerPoller
-from parallelz.transport.pool import Pool
 from parallelz.transport.sockets import peer_info, term_context
 from parallelz.transport.value_files import ValueFiles
 
@@ -139,7 +139,7 @@ class Engine:
             started, None if parent_fd is None else options.memory_limit
         )
         self._available_bytes = available_bytes()
-        self._sharing = Pool.of(info, session_id)
+        self._sharing = Arena.of(info, session_id)
         self._parent = parent_fd
         if parent_fd is not None:
             serve_dumps(started)
@@ -403,7 +403,7 @@ class Engine:
 
     @property
     def engine_id(self) -> int:
-        """See `system.lending.Lender`; -1 before the controller has answered."""
+        """See `system.python.lending.Lender`; -1 before the controller has answered."""
         welcome = self._bulk.welcome
         return -1 if welcome is None else welcome.engine_id
 

@@ -60,7 +60,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.states import LEAKED, ORPHANED
 from parallelz.protocol.transfers import KeepResults
-from parallelz.system.own_signals import (
+from parallelz.system.processes.own_signals import (
     kill_self,
     signal_self,
 )

@@ -26,8 +26,8 @@ from parallelz.options.values import (
     to_seconds,
     to_size,
 )
-from parallelz.system.own_process import restart_with
-from parallelz.system.process_signals import signals_named
+from parallelz.system.processes.own_process import restart_with
+from parallelz.system.processes.process_signals import signals_named
 
 STOP_MARGIN_S = 3.0
 STOP_SHARE = 0.4  # where the margin would leave less

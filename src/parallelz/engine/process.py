@@ -27,17 +27,17 @@ from parallelz.ids import SessionId
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.serialize.modules import uploaded_files
-from parallelz.system.children import inherited_file
-from parallelz.system.commands import import_from_working_directory
-from parallelz.system.cores import affinity
 from parallelz.system.files import open_fd
-from parallelz.system.forks import FORKS_SAFELY
-from parallelz.system.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
-from parallelz.system.parenthood import inherited_lifeline
-from parallelz.system.paths import route_through_stat
-from parallelz.system.process_groups import IS_POSIX, lead_group, not_on_windows
-from parallelz.system.process_signals import receive_signals
-from parallelz.system.streams import redirect
+from parallelz.system.files.paths import route_through_stat
+from parallelz.system.machine.cores import affinity
+from parallelz.system.output.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes.children import inherited_file
+from parallelz.system.processes.commands import import_from_working_directory
+from parallelz.system.processes.forks import FORKS_SAFELY
+from parallelz.system.processes.parenthood import inherited_lifeline
+from parallelz.system.processes.process_groups import IS_POSIX, lead_group, not_on_windows
+from parallelz.system.processes.process_signals import receive_signals
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import mpi_world, new_session_id
 from parallelz.transport.task_cluster import note_cluster

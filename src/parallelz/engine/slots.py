@@ -18,11 +18,11 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from parallelz.engine.options import EngineOptions
-from parallelz.system.cores import affinity
 from parallelz.system.files import open_fd
-from parallelz.system.gpus import usable_gpus
-from parallelz.system.privacy import access_of, user_tag
-from parallelz.system.range_locks import COMMON_DIR, OPEN_FLAGS, is_free, try_lock, unlock
+from parallelz.system.files.privacy import access_of, user_tag
+from parallelz.system.files.range_locks import COMMON_DIR, OPEN_FLAGS, is_free, try_lock, unlock
+from parallelz.system.machine.cores import affinity
+from parallelz.system.machine.gpus import usable_gpus
 
 SLOT_VARIABLE = "PARALLELZ_ENGINE_SLOT"
 JOB_VARIABLES = (

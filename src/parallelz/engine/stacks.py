@@ -36,8 +36,8 @@ from parallelz.errors import PACKAGE_DIR
 from parallelz.protocol.answers import Frame, Stack, Stacks
 from parallelz.protocol.messages import StacksTaken, TakeStacks
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.system import stack_dumps
 from parallelz.system.files import read_at
+from parallelz.system.processes import stack_dumps
 
 SAMPLE_PERIOD_S = 0.01
 SAMPLES_COUNT_MAX = 3000  # a longer profile takes them less often

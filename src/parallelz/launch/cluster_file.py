@@ -36,9 +36,9 @@ from parallelz.errors import ClusterError
 from parallelz.launch import file_locks
 from parallelz.launch.names import ENGINE_LAUNCHERS
 from parallelz.system import files
-from parallelz.system.mounts import mount_of
-from parallelz.system.pids import is_alive, process_started
-from parallelz.system.privacy import access_of, make_private_dir
+from parallelz.system.files.mounts import mount_of
+from parallelz.system.files.privacy import access_of, make_private_dir
+from parallelz.system.processes.pids import is_alive, process_started
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
 from parallelz.transport.security import (
     ClusterSecrets,

@@ -15,10 +15,10 @@ from parallelz.engine.options import EngineOptions, check_engine_count
 from parallelz.engine.slots import Slots
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
-from parallelz.launch.launcher import EngineSet, Place, engine_launcher
+from parallelz.launch.launcher import EngineSet, LaunchContext, engine_launcher
 from parallelz.launch.local.engines import LocalEngines
-from parallelz.system.cores import usable_core_count
-from parallelz.system.gpus import usable_gpus
+from parallelz.system.machine.cores import usable_core_count
+from parallelz.system.machine.gpus import usable_gpus
 from parallelz.transport.security import read_connection_file
 
 
@@ -47,7 +47,7 @@ class EngineSets:
             raise ClusterError(f"there is no engine set {set_id!r}; there is: {known}")
         return {set_id: self._sets[set_id]}
 
-    def attach(self, facts: ClusterFacts, place: Place) -> None:
+    def attach(self, facts: ClusterFacts, place: LaunchContext) -> None:
         """Learn from the cluster file which sets other processes have started."""
         for set_id, launched in facts.engine_sets.items():
             known = self._sets.get(set_id)
@@ -64,7 +64,7 @@ class EngineSets:
 
     def launch(
         self,
-        place: Place,
+        place: LaunchContext,
         engine_count: int,
         set_id: str | None,
         options: EngineOptions,
@@ -110,7 +110,7 @@ class EngineSets:
             facts.engine_sets[set_id] = engines.to_facts()
         return set_id
 
-    def launch_again(self, place: Place, stopped: Mapping[str, EngineSet]) -> None:
+    def launch_again(self, place: LaunchContext, stopped: Mapping[str, EngineSet]) -> None:
         """Start sets that are like these, under the same ids."""
         for set_id, engines in stopped.items():
             self.launch(
@@ -200,7 +200,7 @@ class EngineSets:
             facts.engine_sets[set_id] = engines.to_facts()
         return is_accepted
 
-    def refresh(self, place: Place) -> bool:
+    def refresh(self, place: LaunchContext) -> bool:
         """Learn which sets other processes have started or stopped; return whether any."""
         with self._changing_facts() as facts:
             before = self.by_id()
@@ -268,7 +268,7 @@ def with_room_for(
 
 
 def check_request(
-    place: Place,
+    place: LaunchContext,
     engine_count: int,
     options: EngineOptions,
     launcher: str,

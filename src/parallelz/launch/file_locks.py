@@ -11,15 +11,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from parallelz.system.backoff import Backoff
-from parallelz.system.file_locks import (
+from parallelz.system.files import open_fd
+from parallelz.system.files.file_locks import (
     is_network_locked,
     locked,
     network_unlock,
     open_directory,
     try_network_lock,
 )
-from parallelz.system.files import open_fd
-from parallelz.system.mounts import mount_of
+from parallelz.system.files.mounts import mount_of
 
 logger = logging.getLogger(__name__)
 

@@ -38,10 +38,10 @@ from parallelz.launch.names import (
 )
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.options.values import nearest
-from parallelz.system.commands import module_command
-from parallelz.system.log_tee import LOG_LINES_SHOWN, last_lines
-from parallelz.system.process_groups import IS_POSIX, not_on_windows
-from parallelz.system.signal_names import name_of
+from parallelz.system.output.log_tee import LOG_LINES_SHOWN, last_lines
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.process_groups import IS_POSIX, not_on_windows
+from parallelz.system.signals.signal_names import name_of
 
 logger = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ pass. Returns the pid, or None if the command must be started as a program."""
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-class Place(NamedTuple):
+class LaunchContext(NamedTuple):
     """The cluster of a launcher, and whether it ends with this process."""
 
     profile_dir: Path
@@ -90,7 +90,9 @@ class Launcher(ABC):
     name = "local"
     Options: ClassVar[type[msgspec.Struct] | None] = None
 
-    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+    def __init__(
+        self, place: LaunchContext, part: str, launcher_options: Mapping[str, Any]
+    ) -> None:
         self.check_system()
         self._config = self.check(launcher_options)
         self.launcher_options = dict(launcher_options)
@@ -240,7 +242,7 @@ class LaunchedController(Launcher):
 
     def __init__(
         self,
-        place: Place,
+        place: LaunchContext,
         options: ControllerOptions = USUAL_OPTIONS,
         *,
         launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
@@ -253,7 +255,7 @@ class LaunchedController(Launcher):
         self._configure()
 
     @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
+    def from_facts(cls, facts: LaunchedFacts, place: LaunchContext) -> Self:
         """Return a controller that another process has started, even if it has ended."""
         controller = cls(place, launcher_options=facts.launcher_options)
         controller._attach(facts)
@@ -295,7 +297,7 @@ class EngineSet(Launcher):
 
     def __init__(
         self,
-        place: Place,
+        place: LaunchContext,
         n: int,
         *,
         set_id: str = "1",
@@ -314,7 +316,7 @@ class EngineSet(Launcher):
         """Return the default number of engines."""
 
     @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
+    def from_facts(cls, facts: LaunchedFacts, place: LaunchContext, *, set_id: str) -> Self:
         """Return the engines that another process has started, even if they have ended."""
         engines = cls(
             place,
@@ -379,7 +381,7 @@ def launcher_sections() -> dict[str, tuple[str, type[msgspec.Struct]]]:
 
 
 def engines_command(
-    place: Place, options: EngineOptions, python: str = "", **flags: object
+    place: LaunchContext, options: EngineOptions, python: str = "", **flags: object
 ) -> list[str]:
     """Return the command line of `engine.process` with these flags, for the cluster's engines.
 

@@ -17,7 +17,7 @@ from parallelz.launch.batch.environment import private_file, with_variables, wri
 from parallelz.launch.launcher import engines_command
 from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option, as_variables
-from parallelz.system.process_signals import SIGKILL, signals_named
+from parallelz.system.processes.process_signals import SIGKILL, signals_named
 
 CRASHES = (
     signal.SIGILL,

@@ -23,8 +23,8 @@ from parallelz.launch.batch.slurm import SlurmEngines
 from parallelz.launch.launcher import engines_command
 from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option
-from parallelz.system.log_tee import last_lines
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.output.log_tee import last_lines
+from parallelz.system.processes.process_signals import SIGKILL
 
 STEP_MARK = "= engines run in the job step "
 # srun reads most other SLURM_* variables as options, which were meant for other steps.

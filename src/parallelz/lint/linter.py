@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 from parallelz.ids import Digest
 from parallelz.lint import copied_rng
-from parallelz.lint.guard import guarded
+from parallelz.lint.failsafe import findings_of
 from parallelz.lint.module_values import ModuleVariables, Watch, values_read_by
 from parallelz.lint.name_conflicts import NameConflicts
 from parallelz.lint.repeated_rng import SentGenerators
@@ -28,7 +28,7 @@ from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
@@ -62,13 +62,13 @@ class Linter:
         finally:
             pickled_functions.reset(token)
         for each in functions.values():
-            _warn(guarded(copied_rng.check_pickled, each))
-            _warn(guarded(self._conflicts.check_pickled, each))
+            _warn(findings_of(copied_rng.check_pickled, each))
+            _warn(findings_of(self._conflicts.check_pickled, each))
         return pickled
 
     def check_function(self, function: Callable[..., object], definition: Definition) -> None:
         """Check what the function of a task carries, and what it reads from modules."""
-        _warn(guarded(self._check_function, function, definition))
+        _warn(findings_of(self._check_function, function, definition))
 
     def _check_function(
         self, function: Callable[..., object], definition: Definition
@@ -95,15 +95,15 @@ class Linter:
         if parts is None:
             if len(self._parts_set) >= DEFINITIONS_MAX:
                 self._parts_set.clear()
-            parts = self._parts_set[definition.digest] = {*guarded(parts_set_by, function)}
+            parts = self._parts_set[definition.digest] = {*findings_of(parts_set_by, function)}
         if words := self._names.words_of_cells:
             self._names.words_of_cells = set()
             self._surroundings.note_set(parts_set_with(words))
-        _warn(guarded(self._surroundings.check, definition.name, function, parts))
+        _warn(findings_of(self._surroundings.check, definition.name, function, parts))
 
     def check_pool(self, name: str, initializer: object, state: Digest) -> None:
         """Check the initializer of a pool that shares its engines with earlier pools."""
-        _warn(guarded(self._reused.check, name, initializer, state))
+        _warn(findings_of(self._reused.check, name, initializer, state))
 
     @cached_property
     def _reused(self) -> ReusedModules:
@@ -114,7 +114,7 @@ class Linter:
     def is_outdated(self, definition: Definition) -> bool:
         """Return whether a module has changed since `check_function`. Any thread may ask."""
         watches = self._modules.watches.get(definition.digest)
-        return watches is not None and any(guarded(lambda: map(Watch.has_changed, watches)))
+        return watches is not None and any(findings_of(lambda: map(Watch.has_changed, watches)))
 
     def check_calls(
         self, name: str, calls: Sequence[Call], copies_count: int = 1, function: object = None
@@ -122,7 +122,7 @@ class Linter:
         """Check the arguments of calls that were just pickled; see `SentGenerators.check`."""
         if copied_generators:
             copied_generators.clear()
-            _warn(guarded(self._generators.check, name, calls, copies_count, function))
+            _warn(findings_of(self._generators.check, name, calls, copies_count, function))
 
     def forget_calls(self) -> None:
         """Forget earlier calls, because some were cancelled, and the user may repeat them."""
@@ -132,7 +132,7 @@ class Linter:
         """Check engines that have joined. `warn` passes a warning on to the user's thread."""
         if not self._conflicts.have_engines_changed():
             return
-        for text in guarded(self._conflicts.check_engines):
+        for text in findings_of(self._conflicts.check_engines):
             if warn is None:
                 warn_user(text, CorrectnessWarning)
             else:
@@ -143,7 +143,7 @@ def watching_variables(sequence: Iterable[object], function: object) -> Iterable
     """Return an input of a map that warns if reading it changes the function's variables."""
     if is_passive(sequence):
         return sequence
-    variables = guarded(lambda: [WatchedVariables(function)])
+    variables = findings_of(lambda: [WatchedVariables(function)])
     return chain.from_iterable(_watched(sequence, variables[0])) if variables else sequence
 
 
@@ -156,11 +156,11 @@ def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Itera
     for is_first in (True, False):
         if not (step := [*islice(items, 1)]):
             return
-        _warn(guarded(read.check_first, step[0]) if is_first else guarded(read.check))
+        _warn(findings_of(read.check_first, step[0]) if is_first else findings_of(read.check))
         yield step
     del step
     yield items
-    _warn(guarded(read.check))
+    _warn(findings_of(read.check))
 
 
 def _warn(texts: Iterable[str]) -> None:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from parallelz.serialize.bytecode import READING_METHODS
 from parallelz.serialize.modules.files import tree_of
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 _ATOMS = (int, float, complex, str, bytes, type(None))
 

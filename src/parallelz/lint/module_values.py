@@ -18,6 +18,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from parallelz.containers.lru import LRU
 from parallelz.ids import Digest
 from parallelz.lint.module_constants import (
     Constant,
@@ -27,7 +28,6 @@ from parallelz.lint.module_constants import (
     settings_in,
     used_by_import,
 )
-from parallelz.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, walk

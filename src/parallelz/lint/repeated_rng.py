@@ -8,13 +8,13 @@ from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from parallelz.containers.lru import LRU
 from parallelz.lint.copied_rng import (
     Found,
     advice_for,
     generators_in,
     library_of,
 )
-from parallelz.lru import LRU
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, arguments_in
 

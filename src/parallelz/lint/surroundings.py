@@ -17,7 +17,7 @@ from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.program_settings import is_of_engine
 from parallelz.serialize.modules.script import script_texts
-from parallelz.system import internals
+from parallelz.system.python import internals
 
 DIRECTORY, VARIABLES = "directory", "variables"
 

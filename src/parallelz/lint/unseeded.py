@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Any
 
 from parallelz.errors import PACKAGE_DIR
-from parallelz.lint.guard import guarded
+from parallelz.lint.failsafe import findings_of
 from parallelz.serialize.modules.files import is_own_file
 
 
@@ -30,14 +30,14 @@ def watch_new_generators(is_seeded: Callable[[], bool], warn: Callable[[str], ob
 
     def randbits(count: int) -> object:
         if is_seeded():
-            for text in guarded(_check_numpy, sys._getframe().f_back):
+            for text in findings_of(_check_numpy, sys._getframe().f_back):
                 warn(text)
         return draw(count)  # type: ignore[misc]
 
     @functools.wraps(seed)
     def seed_python(self: random.Random, a: Any = None, version: int = 2) -> None:  # noqa: ANN401
         if a is None and is_seeded():
-            for text in guarded(_check_python, sys._getframe().f_back):
+            for text in findings_of(_check_python, sys._getframe().f_back):
                 warn(text)
         seed(self, a, version)
 

@@ -16,7 +16,7 @@ from types import FunctionType
 from typing import Any, ParamSpec, SupportsFloat, SupportsIndex, TypeVar, cast
 
 from parallelz.errors import ClusterError
-from parallelz.system.signal_names import NUMBERS, POSIX_NAMES, name_of
+from parallelz.system.signals.signal_names import NUMBERS, POSIX_NAMES, name_of
 
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*(?:([kMGT])(i?))?B?", re.IGNORECASE)
 _PREFIXES = "kMGT"

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from parallelz.client.client import Client
 from parallelz.client.initializers import add_step, check_initializer
-from parallelz.client.pool.jobs import Jobs
-from parallelz.client.pool.view_pool import ViewPool
+from parallelz.client.view_pool.jobs import Jobs
+from parallelz.client.view_pool.pool import ViewPool
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
-from parallelz.control.local import LocalControl
+from parallelz.cluster.local import LocalControl
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool.forks import Forks, may_fork, share_streams
@@ -30,7 +30,7 @@ from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning, DataLossWarning
 
 # Nobody can read the history of a pool, or attach a debugger to it.

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, SupportsIndex
 
 from parallelz.client.executors.executor import ViewExecutor
-from parallelz.client.pool.jobs import Jobs
+from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.pending.submission import Submission

@@ -15,7 +15,7 @@ from typing import cast
 from msgspec.structs import replace
 
 from parallelz.cluster import Cluster
-from parallelz.control.local import LocalControl
+from parallelz.cluster.local import LocalControl
 from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
@@ -26,16 +26,17 @@ from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import array_type
-from parallelz.system import internals, streams
-from parallelz.system.forks import (
+from parallelz.system.output import streams
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.forks import (
     FORKS_SAFELY,
     flush_streams,
     fork_program,
     library_with_threads,
     open_descriptors,
 )
-from parallelz.system.lending import lenders
-from parallelz.system.warn_user import warn_user
+from parallelz.system.python import internals
+from parallelz.system.python.lending import lenders
 from parallelz.warning_categories import CorrectnessWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"

@@ -31,7 +31,7 @@ from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.writable_arrays import with_writable_arrays
-from parallelz.system.cores import cores
+from parallelz.system.machine.cores import cores
 
 __tracebackhide__ = is_parallelz_error
 

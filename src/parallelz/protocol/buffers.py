@@ -19,15 +19,15 @@ from typing import Protocol
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.system.descriptors import may_keep_another
 from parallelz.system.files import read_at, read_into
-from parallelz.system.mappings import (
+from parallelz.system.files.descriptors import may_keep_another
+from parallelz.system.memory.mappings import (
     HAS_MEMORY_FILES,
     MAPS_FILES,
     SHOWS_LATER_WRITES,
     private_memory,
 )
-from parallelz.system.memory_files import new_memory_file
+from parallelz.system.memory.memory_files import new_memory_file
 
 PIECE_BYTES_MAX = 256 * 1024  # a larger frame crosses the network in pieces
 INLINE_BYTES_MAX = 16 * 1024

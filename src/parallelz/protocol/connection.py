@@ -13,7 +13,7 @@ import msgspec
 from parallelz.errors import ConnectionFileError
 from parallelz.options.option import Option
 from parallelz.options.values import to_period
-from parallelz.system.text_files import NotText, decoded
+from parallelz.system.files.text_files import NotText, decoded
 
 CONNECTION_FILE_VERSION = 1
 

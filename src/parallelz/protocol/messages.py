@@ -126,7 +126,7 @@ class Hello(Message, frozen=True):
     is_supervised: bool = False  # of an engine: a supervisor will report its end
     secret: str = ""  # chosen by this process; later connections of its session must repeat it
     depot: str = ""  # of an engine: the id of the depot that holds large values for it
-    packages: str = ""  # of an engine: its `system.packages.package_listing`
+    packages: str = ""  # of an engine: its `system.python.packages.package_listing`
 
 
 class Welcome(Message, frozen=True):

@@ -36,6 +36,6 @@ class Outputs(msgspec.Struct, frozen=True, array_like=True, gc=False):
     peak_memory: int | None = None  # in bytes, with its programs; None: the task was short
     directory: str = ""  # the engine's new working directory; "": the task has not changed it
     warning: str = ""  # for the user, whom a client tells once
-    records: list[dict[str, Any]] = []  # for the program's log; see `system.log_relay`
+    records: list[dict[str, Any]] = []  # for the program's log; see `system.output.log_relay`
     killed_bytes: int = 0  # the size of a program that the kernel has killed for lack of memory
     failed_count: int = 0  # items of a chunk whose exceptions are among its results

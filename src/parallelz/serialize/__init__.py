@@ -15,5 +15,5 @@ There are three ideas:
 Read `payload` first, for arguments and results, and then `functions.definitions`.
 `fingerprints` computes the keys of cached results, and `stored` reads those of other programs.
 
-Stored pickles name the functions of this package; see `parallelz.moved_modules`.
+Stored pickles name the functions of this package; see `parallelz.compat.moved_modules`.
 """

@@ -27,7 +27,7 @@ from parallelz.serialize.functions.definitions import DefinedFunction, Definitio
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import Payload
-from parallelz.system.event_loop import awaited
+from parallelz.system.python.event_loop import awaited
 
 Task = Callable[..., object]
 P = ParamSpec("P")

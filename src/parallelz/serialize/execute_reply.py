@@ -9,7 +9,7 @@ import msgspec
 
 from parallelz.ids import EngineId
 from parallelz.protocol.outputs import Outputs
-from parallelz.system.terminal_lines import as_shown
+from parallelz.system.output.terminal_lines import as_shown
 
 REPR_LENGTH_MAX = 80  # characters of a value or of printed text
 

@@ -21,7 +21,7 @@ from parallelz.serialize.item_pickler import OTHER_START, PLAIN_START, SMALL_BYT
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
 from parallelz.serialize.reducers.arrays import has_bare_array, with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 GROUP_COUNT = 256  # calls that are prepared together
 GROUP_BYTES = 256 * 1024

@@ -57,8 +57,8 @@ from parallelz.serialize.reducers.table import (
     imported_class,
     reducers,
 )
-from parallelz.system.mappings import private_memory
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.memory.mappings import private_memory
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 _HOOKS = re.compile(r"__(reduce\w*|getstate|getnewargs\w*|getattr\w*|new|slots|class)__")
 _CONTAINERS = frozenset([tuple, list, dict])

@@ -72,8 +72,8 @@ from parallelz.serialize.reducers.paths import MARKS
 from parallelz.serialize.reducers.shared import is_handle
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
 from parallelz.serialize.reducers.unsendable import sharing_advice
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from parallelz.sidecars.program import Given, run
-from parallelz.system.commands import import_from_working_directory
-from parallelz.system.cores import thread_variables, usable_core_count
+from parallelz.system.machine.cores import thread_variables, usable_core_count
+from parallelz.system.processes.commands import import_from_working_directory
 
 
 async def serve(given: Given, answer: Callable[[str], None]) -> None:

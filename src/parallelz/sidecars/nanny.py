@@ -24,11 +24,11 @@ from types import FrameType
 
 from parallelz.sidecars.program import Given
 from parallelz.sidecars.start import Answer, Order
-from parallelz.system.commands import module_command
-from parallelz.system.descriptors import allow_open_files
-from parallelz.system.pids import process_started
-from parallelz.system.process_groups import lead_session, session_of
-from parallelz.system.processes import find, wait_or_kill
+from parallelz.system.files.descriptors import allow_open_files
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.descendants import find, wait_or_kill
+from parallelz.system.processes.pids import process_started
+from parallelz.system.processes.process_groups import lead_session, session_of
 from parallelz.system.sockets import keep_alive
 
 CHECK_PERIOD_S = 0.5  # whether the sidecar has exited

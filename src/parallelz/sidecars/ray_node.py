@@ -11,7 +11,7 @@ from typing import NamedTuple
 import psutil
 
 from parallelz.sidecars.program import Given, run
-from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
+from parallelz.system.machine.cores import THREAD_VARIABLES, usable_core_count
 
 END_TIMEOUT_S = 2.0
 

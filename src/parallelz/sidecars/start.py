@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.commands import orphan_command
-from parallelz.system.process_groups import IS_POSIX, not_on_windows
-from parallelz.system.processes import OWNER_VARIABLE
+from parallelz.system.processes.commands import orphan_command
+from parallelz.system.processes.descendants import OWNER_VARIABLE
+from parallelz.system.processes.process_groups import IS_POSIX, not_on_windows
 from parallelz.transport.addresses import LOOPBACK, Listening, own_addresses
 from parallelz.transport.sockets import host_id
 

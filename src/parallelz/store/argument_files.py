@@ -30,7 +30,7 @@ from parallelz.protocol.buffers import (
     size_of,
 )
 from parallelz.system.files import open_fd, replace
-from parallelz.system.privacy import is_private, make_private_dir
+from parallelz.system.files.privacy import is_private, make_private_dir
 
 logger = logging.getLogger(__name__)
 

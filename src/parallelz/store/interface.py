@@ -10,9 +10,9 @@ from typing import NamedTuple, cast
 
 import msgspec
 
+from parallelz.compat.moved_modules import PICKLE_VERSION
 from parallelz.errors import ParallelzError
 from parallelz.ids import Digest, SessionId, TaskId
-from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.options.history import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import EngineInfo

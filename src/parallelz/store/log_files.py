@@ -16,7 +16,7 @@ from typing import BinaryIO, NamedTuple
 
 from parallelz.protocol.buffers import Frame
 from parallelz.system.files import open_fd
-from parallelz.system.privacy import access_of
+from parallelz.system.files.privacy import access_of
 
 _MAGIC = b"\x93PZ\x01"
 # The magic, the key, the number of frames, the length and checksum of the body, and the

@@ -39,8 +39,8 @@ from functools import cache, partial
 
 import msgspec
 
+from parallelz.compat.moved_modules import PICKLE_VERSION
 from parallelz.errors import SerializationError
-from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.options.history import NO_LIMITS, HistoryOptions
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS

@@ -37,6 +37,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from parallelz import settings
+from parallelz.containers.key_table import KeyTable
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.options.values import named, size_text, to_size
@@ -49,9 +50,7 @@ from parallelz.store.log_files import (
     records_in,
     removed_if_empty,
 )
-from parallelz.system import privacy
-from parallelz.system.files import open_fd, replace
-from parallelz.system.key_table import KeyTable
+from parallelz.system.files import open_fd, privacy, replace
 
 logger = logging.getLogger(__name__)
 

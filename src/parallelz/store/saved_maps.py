@@ -39,8 +39,8 @@ from parallelz.protocol.safe_strings import brief_repr
 from parallelz.store.log_files import pieces_of, removed_if_empty
 from parallelz.store.result_cache import AUXILIARY
 from parallelz.system.files import open_fd, rename
-from parallelz.system.privacy import command_to_protect, is_private, make_private_dir
-from parallelz.system.syncing import sync_file, sync_folder
+from parallelz.system.files.privacy import command_to_protect, is_private, make_private_dir
+from parallelz.system.files.syncing import sync_file, sync_folder
 
 FORMAT = 1
 NAME_LENGTH_MAX = 1000

@@ -25,7 +25,7 @@ from parallelz.store import saved_maps
 from parallelz.store.log_files import Location, open_own, read_body, records_in
 from parallelz.store.result_cache import AUXILIARY
 from parallelz.store.saved_maps import About, ShelfName
-from parallelz.system.privacy import access_of, is_private
+from parallelz.system.files.privacy import access_of, is_private
 
 PAGE_BYTES = 4 * 1024 * 1024  # in one request or answer
 WORK_S = 0.25  # after this, a request answers with what it has

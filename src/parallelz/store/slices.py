@@ -91,7 +91,7 @@ class Slice:
         self.signatures: bytes | None = None  # of the arguments, if they were stored with any
 
 
-class Part:
+class SliceRow:
     """Consecutive tasks of a slice that have the same fate, and become one row.
 
     Attributes
@@ -175,7 +175,7 @@ class Tables(Protocol):
     def take(self, rowid: int) -> Row:
         """Delete a slice; return `SHARED_COLUMNS`, its arguments' columns and signatures."""
 
-    def put_parts(self, parts: Sequence[Part]) -> None:
+    def put_parts(self, parts: Sequence[SliceRow]) -> None:
         """Write the parts of slices that are new or were taken."""
 
     def put_rows(self, batch: TableRows) -> None:
@@ -427,7 +427,7 @@ def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
         yield *first, 1 + len(others)
 
 
-def _parts(whole: Slice) -> Iterator[Part]:
+def _parts(whole: Slice) -> Iterator[SliceRow]:
     """Cut a slice into the parts that become rows."""
     start = 0
     for _, same in groupby(whole.fates, id):
@@ -439,5 +439,5 @@ def _parts(whole: Slice) -> Iterator[Part]:
             )
         step = 1 if fate is _ALONE else math.ceil((end - start) / (nbytes // SLICE_BYTES + 1))
         for place in range(start, end, step):
-            yield Part(whole, place, min(place + step, end), fate)
+            yield SliceRow(whole, place, min(place + step, end), fate)
         start = end

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from types import FrameType
 
-from parallelz.system.timers import PeriodicTimer
+from parallelz.system.signals.timers import PeriodicTimer
 
 CHECK_PERIOD_S = 0.5
 

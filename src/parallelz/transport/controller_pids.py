@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.system.pids import is_alive, process_started
+from parallelz.system.processes.pids import is_alive, process_started
 from parallelz.transport.security import write_private
 
 _NAME = "controller-pids.json"

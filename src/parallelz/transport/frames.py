@@ -21,7 +21,7 @@ import zmq
 
 from parallelz.protocol.buffers import PIECE_BYTES_MAX, Frame, Pieces, WireFrame, size_of
 from parallelz.protocol.connection import Heartbeat
-from parallelz.system.last_exit_hook import call_after_exit_hooks
+from parallelz.system.python.last_exit_hook import call_after_exit_hooks
 from parallelz.transport.sockets import new_socket
 
 ENCRYPTION_BYTES_MAX = 1024  # CURVE adds much less than this to a piece

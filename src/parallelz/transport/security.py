@@ -23,9 +23,9 @@ from parallelz import settings
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.system import files, privacy
-from parallelz.system.files import open_fd
-from parallelz.system.mappings import MAPS_FILES
+from parallelz.system import files
+from parallelz.system.files import open_fd, privacy
+from parallelz.system.memory.mappings import MAPS_FILES
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
 from parallelz.transport.addresses import (
     LOOPBACK,

@@ -43,11 +43,11 @@ from parallelz.protocol.buffers import (
     SharedRef,
 )
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.descriptors import SpareDescriptor
-from parallelz.system.file_locks import lock, open_directory, try_lock
 from parallelz.system.files import read_at
-from parallelz.system.mappings import MAPS_FILES
-from parallelz.system.privacy import is_private, make_private_dir
+from parallelz.system.files.descriptors import SpareDescriptor
+from parallelz.system.files.file_locks import lock, open_directory, try_lock
+from parallelz.system.files.privacy import is_private, make_private_dir
+from parallelz.system.memory.mappings import MAPS_FILES
 from parallelz.transport.sockets import host_id
 
 logger = logging.getLogger(__name__)

@@ -15,11 +15,11 @@ import msgspec
 
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
 from parallelz.protocol.messages import PeerInfo
-from parallelz.system.cores import job_name, usable_core_count
-from parallelz.system.identity import kernel_id
-from parallelz.system.memory import physical_bytes, usable_memory_bytes
-from parallelz.system.privacy import user_tag
-from parallelz.system.shell_scripts import setup_failures
+from parallelz.system.files.privacy import user_tag
+from parallelz.system.machine.cores import job_name, usable_core_count
+from parallelz.system.machine.identity import kernel_id
+from parallelz.system.memory.limits import physical_bytes, usable_memory_bytes
+from parallelz.system.processes.shell_scripts import setup_failures
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
 
 if TYPE_CHECKING:

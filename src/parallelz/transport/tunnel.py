@@ -31,12 +31,12 @@ import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system import children
 from parallelz.system.backoff import Backoff
-from parallelz.system.forks import closed_in_workers
-from parallelz.system.log_tee import last_lines
+from parallelz.system.output.log_tee import last_lines
+from parallelz.system.processes import children
+from parallelz.system.processes.forks import closed_in_workers
+from parallelz.system.processes.until_eof import until_eof
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
-from parallelz.system.until_eof import until_eof
 from parallelz.transport.addresses import LOOPBACK, listening
 
 logger = logging.getLogger(__name__)

@@ -20,8 +20,8 @@ import os
 from pathlib import Path
 
 from parallelz.system.calls import open_pidfd
-from parallelz.system.pids import process_started
-from parallelz.system.privacy import access_of
+from parallelz.system.files.privacy import access_of
+from parallelz.system.processes.pids import process_started
 
 STOPPED_CHECKS_COUNT = 2
 """A process is frozen if this many checks in a row find it stopped. Together they take as long

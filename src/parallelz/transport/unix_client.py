@@ -13,8 +13,8 @@ from typing import Any
 from parallelz.protocol.buffers import WireFrame
 from parallelz.protocol.connection import Heartbeat
 from parallelz.protocol.messages import LinkName
-from parallelz.system.forks import closed_in_workers
-from parallelz.system.pids import is_halted
+from parallelz.system.processes.forks import closed_in_workers
+from parallelz.system.processes.pids import is_halted
 from parallelz.system.sockets import WRITABLE, new_poller, new_unix_socket
 from parallelz.transport.link import LinkEnd
 from parallelz.transport.stream import Stream, WireMessage, new_buffer

@@ -17,8 +17,8 @@ from parallelz.errors import ClusterError
 from parallelz.protocol.buffers import WireFrame
 from parallelz.protocol.messages import LinkName
 from parallelz.system.calls import open_pidfd
-from parallelz.system.pids import is_halted
-from parallelz.system.privacy import user_tag
+from parallelz.system.files.privacy import user_tag
+from parallelz.system.processes.pids import is_halted
 from parallelz.system.sockets import READABLE, WRITABLE, EventQueue, new_unix_socket
 from parallelz.transport.strangers import COUNT_MAX
 from parallelz.transport.stream import Stream, new_buffer

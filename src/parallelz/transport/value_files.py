@@ -39,10 +39,10 @@ from parallelz.protocol.buffers import (
     view_of,
 )
 from parallelz.protocol.held import Marker, is_key, marker_in, markers_for
-from parallelz.system.file_locks import lock, open_directory, try_lock, unlock
 from parallelz.system.files import open_fd, reserve, write_at
-from parallelz.system.privacy import make_private_dir, user_tag
-from parallelz.transport.pool import WRITE_BYTES
+from parallelz.system.files.file_locks import lock, open_directory, try_lock, unlock
+from parallelz.system.files.privacy import make_private_dir, user_tag
+from parallelz.transport.arena import WRITE_BYTES
 from parallelz.transport.shared_memory import (
     NEWBORN_S,
     is_usable,

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 
 from parallelz.protocol.buffers import MappedFile, SharedRef
-from parallelz.system.mappings import SHOWS_WRITTEN_PAGES, is_unchanged
+from parallelz.system.memory.mappings import SHOWS_WRITTEN_PAGES, is_unchanged
 
 BYTES_RANGE = range(1024**2, 256 * 1024**2)  # larger ones could hold too many private pages
 COUNT_MAX = 4

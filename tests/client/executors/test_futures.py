@@ -17,7 +17,7 @@ import pytest
 from helpers_client import TIMEOUT_S, ThreadCluster
 
 from parallelz import Client, LoadBalancedView, SerializationError
-from parallelz.system.own_signals import signal_main_thread
+from parallelz.system.processes.own_signals import signal_main_thread
 
 unpickling = threading.Event()
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from parallelz.client.wire.controller_watch import CHECK_PERIOD_S, NO_RESTART, ControllerWatch
-from parallelz.system import children
+from parallelz.system.processes import children
 
 NOTE = (
     "import pathlib, sys; from parallelz.transport.controller_pids import note_pids;"

@@ -28,7 +28,7 @@ def test_memory_is_returned_once_after_the_last_task(monkeypatch):
 AFTER_A_MAP = """
 import os, sys, time, parallelz
 from parallelz.client.wire import memory
-from parallelz.system.process_memory import private_bytes
+from parallelz.system.processes.process_memory import private_bytes
 
 memory.IDLE_S = 2.0
 count, size = map(int, sys.argv[1:])

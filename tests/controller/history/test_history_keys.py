@@ -14,7 +14,7 @@ from helpers_systems import IS_ROOT, is_private, set_mode
 from parallelz import settings
 from parallelz.controller.history.keys import history_keys, home_host
 from parallelz.store.interface import StoreError
-from parallelz.system.privacy import command_to_close
+from parallelz.system.files.privacy import command_to_close
 
 
 @pytest.fixture

@@ -33,9 +33,9 @@ from parallelz.protocol.messages import (
     StopEngine,
     Supervises,
 )
-from parallelz.system.children import keep_by_pid
-from parallelz.system.process_signals import SIGKILL
-from parallelz.system.processes import ProcessTree, UsageMeter, memory_of
+from parallelz.system.processes.children import keep_by_pid
+from parallelz.system.processes.descendants import ProcessTree, UsageMeter, memory_of
+from parallelz.system.processes.process_signals import SIGKILL
 
 if sys.platform != "win32":
     import resource

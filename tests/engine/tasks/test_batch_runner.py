@@ -29,7 +29,7 @@ from parallelz.serialize import item_loader, payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.item_pickler import ItemPickler
-from parallelz.transport.pool import Pool
+from parallelz.transport.arena import Arena
 from parallelz.transport.shared_memory import Leases
 
 ME = SessionId("me")
@@ -374,16 +374,16 @@ def singles_of(message, frames):
 @pytest.mark.parametrize("memory", ["shared", "none", "full"])
 @pytest.mark.parametrize("seed", range(6))
 def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch, memory, seed):
-    monkeypatch.setattr("parallelz.transport.pool.USED_MAX", 1.0)
+    monkeypatch.setattr("parallelz.transport.arena.USED_MAX", 1.0)
     if seed % 2:
         monkeypatch.setattr("parallelz.engine.tasks.results.MANY_BYTES_MIN", 20)
     if memory == "full":
-        monkeypatch.setattr("parallelz.transport.pool.write_parts", lambda *args: 1)
+        monkeypatch.setattr("parallelz.transport.arena.write_parts", lambda *args: 1)
         full = SimpleNamespace(**vars(os) | {"pwrite": lambda *args: 1})
-        monkeypatch.setattr("parallelz.transport.pool.os", full)
+        monkeypatch.setattr("parallelz.transport.arena.os", full)
     draw, before = random.Random(seed), sys.modules["__main__"]
     values = [each for _ in range(15) for each in [draw.choice(KINDS)] * draw.choice([1, 1, 5])]
-    pool, leases, sent = Pool(tmp_path, ME), Leases(tmp_path), []
+    pool, leases, sent = Arena(tmp_path, ME), Leases(tmp_path), []
     stage = Stage() if memory == "none" else Stage(pool.room_for)
     sender = SimpleNamespace(put_count=1)
     link = SimpleNamespace(link="bulk", sender=sender, put=lambda *item: sent.append(item))

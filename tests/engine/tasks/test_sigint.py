@@ -5,7 +5,7 @@ import signal
 from unittest.mock import MagicMock
 
 from parallelz.engine.tasks import interrupts as module
-from parallelz.system.own_signals import INTERRUPT_SIGNAL
+from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL
 
 
 def test_the_main_thread_is_woken_until_it_has_run_the_handler(monkeypatch):

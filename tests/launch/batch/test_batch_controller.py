@@ -21,7 +21,7 @@ from parallelz.launch.batch.controller import (
 )
 from parallelz.launch.batch.controller_job import OwnerFile
 from parallelz.launch.batch.slurm import SlurmController
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.options.history import HistoryOptions
 from parallelz.options.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 def script_for(tmp_path: Path, options: ControllerOptions, **more: Any) -> str:
     """Return the script of a job whose cluster has claimed its id."""
     cluster_file.establish(tmp_path, "big", writes_files=False)
-    place = Place(tmp_path, "big", more.pop("parent_pid", None))
+    place = LaunchContext(tmp_path, "big", more.pop("parent_pid", None))
     (script,) = SlurmController(place, options, launcher_options=more)._scripts()
     return script
 
@@ -67,7 +67,7 @@ def test_a_job_whose_owner_it_does_not_outlive_is_told_who_that_is(tmp_path: Pat
 
 def test_another_process_knows_its_job_and_what_it_was_told(tmp_path: Path) -> None:
     told = {"queue": "long"}
-    controller = SlurmController(Place(tmp_path, "", None), launcher_options=told)
+    controller = SlurmController(LaunchContext(tmp_path, "", None), launcher_options=told)
     facts = controller.to_facts()
     assert (facts.launcher, facts.pid, facts.launcher_options) == ("slurm", 0, told)
     assert facts.details == {"jobs": ""}
@@ -91,7 +91,7 @@ def test_what_makes_no_sense_is_said_before_anything_starts(
 def test_connection_files_cannot_be_used_again(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match="cannot use connection files again"):
         SlurmController(
-            Place(tmp_path, "", None), ControllerOptions(NetworkOptions(reuse=True))
+            LaunchContext(tmp_path, "", None), ControllerOptions(NetworkOptions(reuse=True))
         )
 
 
@@ -140,7 +140,7 @@ def test_only_a_controller_that_needs_it_is_told_the_way_to_the_database(
 ) -> None:
     monkeypatch.setenv("PARALLELZ_DATABASE_URL", "postgresql://ada:s3cret@db/history")
     monkeypatch.setenv("PGHOST", "db")
-    place = Place(tmp_path, "", None)
+    place = LaunchContext(tmp_path, "", None)
     with_database = SlurmController(
         place, ControllerOptions(history=HistoryOptions("postgresql"))
     )

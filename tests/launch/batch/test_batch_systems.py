@@ -18,13 +18,13 @@ from parallelz.launch.batch.pbs import PBS
 from parallelz.launch.batch.sge import SGE, SGEOptions
 from parallelz.launch.batch.slurm import Slurm, SlurmEngines
 from parallelz.launch.batch.system import BatchSystem, Job, Request, clock, to_walltime_s
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 
 ALL: tuple[BatchSystem, ...] = (Slurm(), PBS(), SGE(), LSF(), HTCondor())
 FULL = Request("work", "/log", 8, 5400, 4000, "long", "physics", "smp")
-PLACE = Place(Path("/p"), "c", None)
+PLACE = LaunchContext(Path("/p"), "c", None)
 
 
 def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) -> str:

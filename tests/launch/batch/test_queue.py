@@ -22,7 +22,7 @@ from parallelz.launch.batch.pbs import PBS, PBSEngines
 from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue, QueueError
 from parallelz.launch.batch.slurm import Slurm
 from parallelz.launch.batch.system import Job
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 
@@ -88,7 +88,7 @@ def engines(
     monkeypatch.setattr(PBSEngines, "queue", BatchQueue(PBS()))
     (tmp_path / "log").mkdir()
     programs.write(qsub='echo "$(basename "$1" | tr -dc 0-9).s"', qstat=LISTED, qdel="exit 0")
-    return PBSEngines(Place(tmp_path, "", None), 2, launcher_options={"nodes": 2})
+    return PBSEngines(LaunchContext(tmp_path, "", None), 2, launcher_options={"nodes": 2})
 
 
 def end(programs: Programs, engines: BatchEngines) -> None:
@@ -263,7 +263,7 @@ def test_jobs_are_taken_up_without_the_template_they_were_made_of(
     engines.start()
     moved = {**engines.launcher_options, "template": str(tmp_path / "no such file")}
     facts = msgspec.structs.replace(engines.to_facts(), launcher_options=moved)
-    other = PBSEngines.from_facts(facts, Place(tmp_path, "", None), set_id="1")
+    other = PBSEngines.from_facts(facts, LaunchContext(tmp_path, "", None), set_id="1")
     assert other.state == "running"
     end(programs, other)
 

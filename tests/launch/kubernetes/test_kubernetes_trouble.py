@@ -12,7 +12,7 @@ import pytest
 from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import Job
 from parallelz.launch.kubernetes.engines import KubernetesEngines
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.system.backoff import Backoff
 from parallelz.transport.tunnel import KeptCommand
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = Place(tmp_path, "", tmp_path)
+    place = LaunchContext(tmp_path, "", tmp_path)
     engines = KubernetesEngines(place, 1, set_id="1", launcher_options={"image": "any"})
     monkeypatch.setattr(BatchQueue, "run", lambda *_: "their last words")
     engines._jobs = {"p-1": Job("running")}
@@ -45,7 +45,7 @@ def test_a_port_is_not_forwarded_again_and_again_while_that_fails(tmp_path: Path
 def test_the_name_of_a_context_may_have_spaces(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, namespace: str
 ) -> None:
-    place = Place(tmp_path, "", tmp_path)
+    place = LaunchContext(tmp_path, "", tmp_path)
     engines = KubernetesEngines(place, 1, launcher_options={"image": "any"})
     monkeypatch.setattr("shutil.which", lambda name: name)
     monkeypatch.setattr(BatchQueue, "run", lambda *_: f"My Lab {namespace}")

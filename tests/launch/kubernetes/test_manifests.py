@@ -24,7 +24,7 @@ from parallelz.launch.kubernetes.manifests import (
     engines_manifest,
     job_name,
 )
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 
@@ -84,7 +84,7 @@ def test_a_failing_line_of_setup_is_reported(
 
 
 def test_only_a_controller_asks_not_to_be_evicted(tmp_path: Path) -> None:
-    options, place = KubernetesControllerOptions(), Place(tmp_path, "", None)
+    options, place = KubernetesControllerOptions(), LaunchContext(tmp_path, "", None)
     job = controller_manifest(
         options, ControllerOptions(), place, name="p", owner_silence_s=None
     )

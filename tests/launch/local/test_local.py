@@ -17,20 +17,20 @@ from helpers_processes import survivors
 from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.launcher import Launcher, Place, engines_command
+from parallelz.launch.launcher import LaunchContext, Launcher, engines_command
 from parallelz.launch.local.controller import LocalController
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.options.history import HistoryOptions
 from parallelz.system import calls
-from parallelz.system.pids import is_alive, process_started
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.pids import is_alive, process_started
+from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.transport.addresses import NetworkOptions
 
 if sys.platform != "win32":
     import resource
 
 
-PLACE = Place(Path("/p"), "big", 17, "/tmp/parallelz-x")
+PLACE = LaunchContext(Path("/p"), "big", 17, "/tmp/parallelz-x")
 
 
 class Script(LocalProcess):

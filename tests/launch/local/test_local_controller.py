@@ -22,10 +22,10 @@ from parallelz import settings
 from parallelz.controller.options import ControllerOptions
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.local import engines
 from parallelz.launch.local.controller import LocalController
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.restart_limit import RESTARTS_MAX
 
 TIMEOUT_S = 10
@@ -42,7 +42,7 @@ class ScriptController(LocalController):
     def __init__(self, profile_dir: Path, first: str, then: str) -> None:
         self.profile_dir = profile_dir
         self.socket_dir = cluster_file.establish(profile_dir, "")
-        place = Place(profile_dir, "", os.getpid())
+        place = LaunchContext(profile_dir, "", os.getpid())
         super().__init__(place, ControllerOptions(), changing_facts=self.changing)
         self._first, self._then = first, then
 
@@ -160,7 +160,7 @@ def test_a_controller_that_dies_all_the_time_is_given_up_with_its_first_and_last
 def test_a_controller_that_was_told_to_end_stays_away(
     made: list[ScriptController], tmp_path: Path, code: str
 ) -> None:
-    end = "from parallelz.system.own_signals import die_by; code and die_by(-code)"
+    end = "from parallelz.system.processes.own_signals import die_by; code and die_by(-code)"
     controller = begin(made, tmp_path, f"import signal; code = {code}; {SAY_READY}; {end}")
     assert controller.wait(TIMEOUT_S)
     assert not controller.has_failed
@@ -226,7 +226,7 @@ def test_what_another_process_started_is_that_one_s_to_start_again(
 ) -> None:
     controller = begin(made, tmp_path)
     other = LocalController.from_facts(
-        controller.to_facts(), Place(tmp_path / "p", "", os.getpid())
+        controller.to_facts(), LaunchContext(tmp_path / "p", "", os.getpid())
     )
     assert (other.is_attached, controller.is_attached) == (True, False)
     controller.kill()

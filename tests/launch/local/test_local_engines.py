@@ -17,7 +17,7 @@ import pytest
 from parallelz import settings
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.local import engines as local
 from parallelz.launch.local.engines import LocalEngines
 
@@ -30,7 +30,7 @@ class ScriptEngines(LocalEngines):
     def __init__(self, profile_dir: Path) -> None:
         self.profile_dir = profile_dir
         self.socket_dir = cluster_file.establish(profile_dir, "")
-        super().__init__(Place(profile_dir, "", os.getpid()), 1)
+        super().__init__(LaunchContext(profile_dir, "", os.getpid()), 1)
         self.failures_left = 0
         self.unwritten: list[int] = []
         self.written: queue.SimpleQueue[int] = queue.SimpleQueue()

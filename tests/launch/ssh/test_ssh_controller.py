@@ -11,7 +11,7 @@ import pytest
 from parallelz import Cluster
 from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.ssh.controller import (
     SSHController,
     profile_dir_there,
@@ -56,7 +56,7 @@ def test_processes_of_this_host_are_led_to_the_forwarded_socket(tmp_path: Path) 
 
 
 def test_another_process_knows_what_the_launcher_was_told(tmp_path: Path) -> None:
-    place = Place(tmp_path, "", None)
+    place = LaunchContext(tmp_path, "", None)
     told = {"host": "me@a:2222"}
     controller = SSHController(place, ControllerOptions(), launcher_options=told)
     facts = controller.to_facts()

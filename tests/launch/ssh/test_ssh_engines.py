@@ -11,7 +11,7 @@ import pytest
 
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.ssh.engines import (
     LOGGED_IN,
     HostEngines,
@@ -150,4 +150,4 @@ def test_what_makes_no_sense_is_said_before_anything_starts(
     tmp_path: Path, options: dict[str, Any], said: str
 ) -> None:
     with pytest.raises(ClusterError, match=said):
-        SSHEngines(Place(tmp_path, "", None), 1, launcher_options=options)
+        SSHEngines(LaunchContext(tmp_path, "", None), 1, launcher_options=options)

@@ -20,7 +20,7 @@ from helpers_systems import set_mode
 
 from parallelz import Client, Cluster, EngineError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.process_signals import send_signal
+from parallelz.system.processes.process_signals import send_signal
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

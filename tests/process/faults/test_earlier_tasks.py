@@ -10,7 +10,7 @@ import pytest
 
 from parallelz import Cluster
 from parallelz.errors import EngineError
-from parallelz.system.process_memory import private_bytes
+from parallelz.system.processes.process_memory import private_bytes
 
 pytestmark = [
     pytest.mark.process,

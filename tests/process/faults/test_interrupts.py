@@ -18,7 +18,7 @@ import pytest
 from helpers_gate import wait_at
 
 from parallelz import AsyncResult, Client, DirectView, LoadBalancedView, interactive
-from parallelz.system.own_signals import signal_self
+from parallelz.system.processes.own_signals import signal_self
 
 pytestmark = pytest.mark.process
 

@@ -14,7 +14,7 @@ LIMIT_BYTES = 500 * 10**6
 HEAD = '''
 import os, subprocess, sys, time
 from parallelz import Cluster, Pool
-from parallelz.system.memory import OomCounter
+from parallelz.system.memory.limits import OomCounter
 
 def fill(mb):
     """Hold the memory until the kernel has killed somebody."""

@@ -21,7 +21,7 @@ from parallelz.client.interop.register_joblib import _find_view
 from parallelz.launch.batch import engines as batch
 from parallelz.launch.batch import queue as batch_queue
 from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue
-from parallelz.launch.launcher import Place, controller_launcher, engine_launcher
+from parallelz.launch.launcher import LaunchContext, controller_launcher, engine_launcher
 
 pytestmark = [
     pytest.mark.process,
@@ -145,7 +145,7 @@ def test_all_that_the_commands_of_a_system_say_is_understood(
     monkeypatch.setattr(batch, "REFUSAL_WAIT_S", 0.1)
     monkeypatch.setattr(batch_queue, "UNSEEN_GRACE_S", 0.1)
     (fake / "hold").write_text("nobody has so much memory here")
-    place = Place(tmp_path, "", None)
+    place = LaunchContext(tmp_path, "", None)
     jobs, lost = (engine_launcher(name)(place, 1, set_id=set_id) for set_id in "12")
     jobs.start()
     facts = jobs.to_facts()
@@ -310,9 +310,9 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
     fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, n_max: int | None
 ) -> None:
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.POLL_PERIOD_S", 0.1)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
-    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.cluster.scaling.job_replacement.POLL_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.cluster.scaling.job_replacement.GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.cluster.scaling.autoscaler.POLL_PERIOD_S", 0.1)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 1}
     cluster = Cluster(
         n=1, n_max=n_max, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options
@@ -331,8 +331,8 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
 @pytest.mark.filterwarnings("ignore:no engine has")
 def test_tasks_that_need_a_lost_set_end_while_other_engines_run(fake, tmp_path, monkeypatch):
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.POLL_PERIOD_S", 0.1)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.cluster.scaling.job_replacement.POLL_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.cluster.scaling.job_replacement.GRACE_S", 0.0)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 0}
     cluster = Cluster(n=1, profile_dir=tmp_path / "p", store="none", controller_ip="127.0.0.1")
     with cluster as rc:
@@ -349,7 +349,7 @@ def test_adaptive_scaling_gives_up_if_jobs_are_refused(fake, tmp_path, monkeypat
         raise batch_queue.QueueError("the budget is used up")
 
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.cluster.scaling.autoscaler.POLL_PERIOD_S", 0.1)
     monkeypatch.setattr("parallelz.system.backoff.PAUSE_MIN_S", 0.1)
     options = {"setup": "exit 3", "resubmit_limit": 1}
     cluster = Cluster(
@@ -367,7 +367,7 @@ def test_adaptive_scaling_gives_up_if_jobs_are_refused(fake, tmp_path, monkeypat
 @pytest.mark.filterwarnings("ignore:there are no engines", "ignore:tasks wait")
 def test_a_job_is_replaced_after_a_limit_that_only_it_knows(fake, tmp_path, monkeypatch):
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.POLL_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.cluster.scaling.job_replacement.POLL_PERIOD_S", 0.1)
     # The first job learns of its end as from a partition of Slurm, and is soon due to drain.
     limit = (
         f"mkdir {tmp_path}/first && export SLURM_JOB_END_TIME=$(($(date +%s) + 603)) || true"

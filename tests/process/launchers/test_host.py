@@ -33,7 +33,7 @@ from parallelz import (
     settings,
 )
 from parallelz.cluster import ClusterRunning
-from parallelz.system.pids import process_started, wait_for_end
+from parallelz.system.processes.pids import process_started, wait_for_end
 from parallelz.transport.login import greeting, visit
 from parallelz.transport.login.multiplexer import Stream
 
@@ -46,7 +46,7 @@ TUTORIAL = Path(__file__).parents[3] / "docs" / "laptop.md"
 IPCLUSTERZ = [sys.executable, "-m", "parallelz.cli.ipclusterz"]
 # In the watcher, the notice about the queue then comes later than the default timeout.
 SHORT_DEFAULTS = """\
-from parallelz.control.local import LocalControl
+from parallelz.cluster.local import LocalControl
 from parallelz.launch import launcher
 
 def wait(self, *args, original=LocalControl.wait_for_engines, **options):

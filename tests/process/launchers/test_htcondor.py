@@ -16,7 +16,7 @@ from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until, wait_until_t
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.launch.batch.htcondor import HTCondorEngines
 from parallelz.launch.cluster_file import cancel_jobs
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 
 pytestmark = pytest.mark.service
 
@@ -175,12 +175,14 @@ def test_a_job_with_the_id_of_ours_on_another_submit_host_stays(tmp_path: Path, 
     try:
         other.start_cluster_sync()
         facts = other.engine_set.to_facts()
-        ours = HTCondorEngines.from_facts(facts, Place(tmp_path, "", None), set_id="1")
+        ours = HTCondorEngines.from_facts(facts, LaunchContext(tmp_path, "", None), set_id="1")
         with pytest.raises(ClusterError, match="ids do not belong to this cluster"):
             ours.stop()
         cancel_jobs([ours.to_facts()], "login1")
         assert "cancel them on login1" in caplog.text
         assert shown(*jobs_of(other), "JobStatus") == ["5"]
-        HTCondorEngines.from_facts(facts, Place(other.profile_dir, "", None), set_id="1").stop()
+        HTCondorEngines.from_facts(
+            facts, LaunchContext(other.profile_dir, "", None), set_id="1"
+        ).stop()
     finally:
         other.stop_cluster_sync()

@@ -35,7 +35,7 @@ def meet(directory: Path, count: int) -> int:
 
 @pytest.fixture(autouse=True)
 def _frequent_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.2)
+    monkeypatch.setattr("parallelz.cluster.scaling.autoscaler.POLL_PERIOD_S", 0.2)
     monkeypatch.setattr("parallelz.system.backoff.PAUSE_MIN_S", 0.2)
 
 

@@ -8,7 +8,7 @@ import pytest
 from helpers_launchers import wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
+from parallelz.system.machine.cores import THREAD_VARIABLES, usable_core_count
 
 pytestmark = pytest.mark.process
 

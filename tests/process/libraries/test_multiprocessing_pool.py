@@ -324,7 +324,7 @@ def test_ctrl_c_just_after_the_submission_cancels_the_call(rc, monkeypatch):
 
     with rc.pool() as pool:
         with monkeypatch.context() as patch:
-            patch.setattr("parallelz.client.pool.jobs.Jobs.add", interrupt)
+            patch.setattr("parallelz.client.view_pool.jobs.Jobs.add", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 pool.map(time.sleep, [600] * 3)
         assert rc.wait(timeout=TIMEOUT_S)

@@ -24,7 +24,7 @@ from parallelz import AsyncResult, Client, Cluster
 from parallelz.client.sidecars.group import Sidecars, chosen_engines
 from parallelz.errors import ClusterError
 from parallelz.sidecars.nanny import FOLLOWER, greet
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.process_signals import SIGKILL
 
 pytestmark = [pytest.mark.process, pytest.mark.posix(reason="Windows has no sidecars")]
 
@@ -85,7 +85,7 @@ def test_a_sidecar_that_does_not_end_is_killed(rc: Client, idle: Sidecars) -> No
 def test_engines_with_sidecars_stay_although_they_are_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.2)
+    monkeypatch.setattr("parallelz.cluster.scaling.autoscaler.POLL_PERIOD_S", 0.2)
     with Cluster(n=1, n_max=2, idle_timeout=0.5, profile_dir=tmp_path) as rc:
         blocking = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=60)

@@ -16,7 +16,7 @@ from IPython.core.completer import provisionalcompleter
 from IPython.core.interactiveshell import InteractiveShell
 
 from parallelz import AlreadyDisplayedError, AsyncResult, Client, CompositeError
-from parallelz.system.own_signals import signal_self
+from parallelz.system.processes.own_signals import signal_self
 
 pytestmark = pytest.mark.process
 

@@ -11,7 +11,7 @@ import pytest
 
 import parallelz
 from parallelz import Cluster, EngineError, ImpossibleDependency
-from parallelz.system.cores import usable_core_count
+from parallelz.system.machine.cores import usable_core_count
 
 pytestmark = pytest.mark.process
 

@@ -286,7 +286,7 @@ def test_engines_start_no_clusters_when_they_import_a_module(
     write: Write, lv: LoadBalancedView, tmp_path: Path
 ) -> None:
     start = f"parallelz.Cluster(n=1, profile_dir={str(tmp_path)!r}).start_cluster_sync()"
-    text = f"import parallelz, parallelz.system.lending as it\nif it.lenders: {start}\n"
+    text = f"import parallelz, parallelz.system.python.lending as it\nif it.lenders: {start}\n"
     starting = write("own_starting", f"{text}def f(): return 1")
     with pytest.raises(RuntimeError, match="'own_starting', which starts a cluster"):
         lv.apply_sync(starting.f)

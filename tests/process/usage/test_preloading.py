@@ -17,7 +17,7 @@ from helpers_launchers import wait_until
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.engine.preloading import choice
 from parallelz.engine.preloading.choice import LIBRARIES
-from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
+from parallelz.system.machine.cores import THREAD_VARIABLES, usable_core_count
 
 pytestmark = [
     pytest.mark.process,

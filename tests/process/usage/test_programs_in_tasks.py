@@ -18,7 +18,7 @@ import pytest
 from helpers_warnings import wait_until_warned
 
 from parallelz import AsyncResult, Client, Cluster, interactive
-from parallelz.system.cores import usable_core_count
+from parallelz.system.machine.cores import usable_core_count
 
 pytestmark = pytest.mark.process
 

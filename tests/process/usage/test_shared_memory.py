@@ -130,7 +130,7 @@ def test_who_does_not_share_gets_all_the_same(
     with Cluster(n=2, profile_dir=tmp_path) as rc:
         shared = directory_of(tmp_path)
         monkeypatch.delenv(settings.SHARED_MEMORY_VARIABLE)
-        monkeypatch.setattr("parallelz.transport.pool.UNUSED_S", TIMEOUT_S)  # the file stays
+        monkeypatch.setattr("parallelz.transport.arena.UNUSED_S", TIMEOUT_S)  # the file stays
         with Client(profile_dir=tmp_path) as sharing:
             # The controller reads for the engines what this client has put there.
             assert sharing[:].apply_sync(np.sum, np.ones(MIB)) == [MIB, MIB]

@@ -41,7 +41,7 @@ from parallelz import (
 from parallelz.launch import cluster_file
 from parallelz.protocol.slices import ITEM_BYTES_MAX, RANGE_NUMBER_MAX, SLICE_COUNT_MAX
 from parallelz.store.record import RECORD_BYTES_MAX
-from parallelz.transport.pool import Pool
+from parallelz.transport.arena import Arena
 
 np = pytest.importorskip("numpy")
 
@@ -624,7 +624,7 @@ def test_a_call_in_a_burst_gets_what_a_lone_call_gets(
     ]
     alone = [lv.apply_sync(described, *call) for call in calls]
     waiting = lv.apply_async(wait_at, tmp_path / "gate")
-    with mock.patch.object(Pool, "pack", autospec=True, side_effect=Pool.pack) as pack:
+    with mock.patch.object(Arena, "pack", autospec=True, side_effect=Arena.pack) as pack:
         together = [lv.apply_async(described, *call) for call in calls]
     assert pack.call_count >= len(calls) - 1  # the last may be too large for an item
     assert [each.get(TIMEOUT_S) for each in together] == alone

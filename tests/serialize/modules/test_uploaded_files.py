@@ -9,7 +9,7 @@ import pytest
 from helpers_systems import open_to_everyone
 
 from parallelz.serialize.modules import uploaded_files
-from parallelz.system.mounts import Mount
+from parallelz.system.files.mounts import Mount
 
 if sys.platform != "win32":
     import fcntl

@@ -17,7 +17,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.fingerprints.values import ValueHasher
 from parallelz.serialize.reducers import shared
 from parallelz.serialize.writable_arrays import with_writable_arrays
-from parallelz.system.mappings import private_memory
+from parallelz.system.memory.mappings import private_memory
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -11,7 +11,7 @@ from parallelz.store.interface import StoreError
 from parallelz.store.sqlite import file
 from parallelz.store.sqlite.reader import SqliteReader
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.system.mounts import Mount
+from parallelz.system.files.mounts import Mount
 
 
 @pytest.fixture(autouse=True)

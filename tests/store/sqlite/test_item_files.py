@@ -24,7 +24,7 @@ from parallelz.store.sqlite import item_files
 from parallelz.store.sqlite.item_files import ItemFiles, files_of
 from parallelz.store.sqlite.reader import SqliteReader, up_to_date
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.system.mounts import Mount
+from parallelz.system.files.mounts import Mount
 
 ITEM_BYTES = 100_000
 KEPT_COUNT = 300

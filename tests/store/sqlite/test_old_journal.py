@@ -11,7 +11,7 @@ import pytest
 from helpers_store import RUN, submission, whole
 from msgspec.msgpack import encode
 
-from parallelz.moved_modules import PICKLE_VERSION
+from parallelz.compat.moved_modules import PICKLE_VERSION
 from parallelz.store import record
 from parallelz.store.interface import StoreError
 from parallelz.store.recorder import Recorder, fold_journal

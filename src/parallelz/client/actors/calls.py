@@ -22,7 +22,7 @@ from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import ACTOR
 from parallelz.serialize.writable_arrays import wanting_writable
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import DataLossWarning
 
 __tracebackhide__ = is_parallelz_error

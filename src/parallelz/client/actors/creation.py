@@ -23,7 +23,7 @@ from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import AskQueues, TaskOptions
 from parallelz.protocol.safe_strings import brief_repr, printable
 from parallelz.serialize.functions.cache import name_of
-from parallelz.system.lending import refuse_in_method
+from parallelz.system.python.lending import refuse_in_method
 
 __tracebackhide__ = is_parallelz_error
 

@@ -13,7 +13,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.safe_strings import text_of
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning, DataLossWarning
 
 by_client: WeakValueDictionary[SessionId, OwnActors] = WeakValueDictionary()

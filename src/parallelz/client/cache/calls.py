@@ -33,7 +33,7 @@ from parallelz.client.maps.imap import Feed, LazyMapIterator
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.output.display import write_safely
-from parallelz.client.results.task_group import Place, cancel_soon, places_of
+from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
@@ -59,7 +59,7 @@ from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
 from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, name_of
-from parallelz.system.gc_pause import collection_paused
+from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.warning_categories import CorrectnessWarning
 
 GROUP_MAX = 1024
@@ -227,11 +227,11 @@ class CachedCalls:
             write_safely("stderr", f"{text}: {changes}\n")
         self._found_count = self._count = 0
 
-    def _place(self, call: Call) -> Place:
+    def _place(self, call: Call) -> TaskRef:
         places = self._places(iter([call]))
         return (places, 0) if isinstance(places, Submission) else places[0]
 
-    def _places(self, calls: Iterator[Call]) -> Submission | list[Place]:
+    def _places(self, calls: Iterator[Call]) -> Submission | list[TaskRef]:
         """Return the place of each call's result, or one submission if all are in the cache."""
         hits, missing, are_hits = submission_of_hits(self._name), list[_Miss](), bytearray()
         with _refusal_for(self._name), collection_paused():
@@ -288,8 +288,8 @@ class CachedCalls:
                     )
         return keys, found
 
-    def _submit_missing(self, missing: Sequence[_Miss]) -> list[Place]:
-        places: list[Place] = []
+    def _submit_missing(self, missing: Sequence[_Miss]) -> list[TaskRef]:
+        places: list[TaskRef] = []
         stamps = iter(self._entries.stamps_of(each.context for each in missing))
         try:
             for start in range(0, len(missing), self._group_max):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from parallelz.serialize.fingerprints.questions import Answers, Place, Question
+from parallelz.serialize.fingerprints.questions import Answers, Directories, Question
 from parallelz.serialize.fingerprints.uses import State, Use, normal
 
 
@@ -25,7 +25,7 @@ class Files:
 
     def __init__(
         self,
-        place: Place,
+        place: Directories,
         answer: Callable[[Sequence[Question]], list[Any]],
         *,
         is_remote: bool,
@@ -40,7 +40,7 @@ class Files:
     def local(cls, cwd: str, memory: Path) -> Files:
         """Return those of this host. `memory` is a folder for the digests of large files."""
         answers = Answers(cwd, memory)
-        return cls(Place(*answers.place()), answers.to, is_remote=False)
+        return cls(Directories(*answers.place()), answers.to, is_remote=False)
 
     def ask(self, *question: object) -> Any:  # noqa: ANN401 - it depends on the question
         """Return the answer to a `Question`."""

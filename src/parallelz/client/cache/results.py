@@ -14,7 +14,7 @@ from typing import Any
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.map_results import AsyncMapResult
-from parallelz.client.results.task_group import Place, submissions_of
+from parallelz.client.results.task_group import TaskRef, submissions_of
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.held_result import HeldResult
@@ -24,7 +24,7 @@ from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.slices import CELL_BYTES, Pickles, Times
 from parallelz.serialize.item_loader import are_plain
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import ParallelzWarning, PerformanceWarning
 
 CACHED = SessionId("cached")
@@ -154,7 +154,7 @@ class Keeper:
         self._name = name
         self._write = write
         self._lock = threading.RLock()
-        self._waiting: dict[int, tuple[Place, Key]] = {}  # by the number of the task
+        self._waiting: dict[int, tuple[TaskRef, Key]] = {}  # by the number of the task
         self._ended: deque[int] = deque()
         self._is_due = False
 
@@ -193,7 +193,7 @@ class Keeper:
             for _ in queued:
                 self._ended.popleft()
 
-    def _store(self, ended: Sequence[tuple[Place, Key]]) -> None:
+    def _store(self, ended: Sequence[tuple[TaskRef, Key]]) -> None:
         answers = ((key, submission.answers[index]) for (submission, index), key in ended)
         try:
             results = [
@@ -234,7 +234,7 @@ class CachedResult(AsyncResult):
     def __init__(
         self,
         connection: Connection,
-        places: Submission | list[Place],
+        places: Submission | list[TaskRef],
         name: str,
         keeper: Keeper,
         **options: bool,

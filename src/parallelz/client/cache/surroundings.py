@@ -27,7 +27,7 @@ from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskFiles
 from parallelz.serialize.fingerprints.questions import (
     Answers,
-    Place,
+    Directories,
     Question,
     packed_questions,
     unpacked_answers,
@@ -35,7 +35,7 @@ from parallelz.serialize.fingerprints.questions import (
 from parallelz.serialize.fingerprints.uses import working_directory
 from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.payload import PLAIN
-from parallelz.system.packages import package_listing, versions_in
+from parallelz.system.python.packages import package_listing, versions_in
 from parallelz.transport.sockets import host_id
 from parallelz.warning_categories import ClusterWarning
 
@@ -95,7 +95,7 @@ class EngineSurroundings:
         present = self._connection.ledger.engines
         return [each for each in listed(self._connection, self._targets) if each in present]
 
-    def _find_remote(self) -> Place | None:
+    def _find_remote(self) -> Directories | None:
         """Return where the engines work, unless this host has the same files."""
         engines, use = self._connection.ledger.engines, self._use
         hosts = {engines[each].peer.host_id for each in self._engine_ids() if each in engines}
@@ -110,7 +110,7 @@ class EngineSurroundings:
             use.sharing.update((host, self.cwd) for host in hosts)
             return None
         use.has_remote_files = True
-        return Place(*place)
+        return Directories(*place)
 
     def _answers(
         self, cwd: str, questions: Sequence[Question], *, waits_for_engine: bool

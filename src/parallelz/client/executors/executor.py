@@ -19,7 +19,7 @@ from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import LINES_MAX, OutputEcho, echo_outputs
 from parallelz.client.results.task_group import (
-    Place,
+    TaskRef,
     all_of,
     cancel_soon,
     deadline_of,
@@ -42,7 +42,7 @@ from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable, with_writable_arrays
-from parallelz.system.signal_delay import signal_delay
+from parallelz.system.signals.signal_delay import signal_delay
 
 T = TypeVar("T")
 V = TypeVar("V")  # the class of a view
@@ -582,7 +582,7 @@ class ExecutorMaps:
             with contextlib.suppress(ClientClosed, ClusterError):  # then they never start
                 abort(self._connection, task_ids)
 
-    def places(self, groups: Iterable[Group] | None = None) -> Iterator[Place]:
+    def places(self, groups: Iterable[Group] | None = None) -> Iterator[TaskRef]:
         """Yield the tasks of these groups. None: of all unfinished ones."""
         for group in self._unfinished.copy().values() if groups is None else groups:
             yield from places_of(group.submission)

@@ -31,7 +31,7 @@ from parallelz.client.initializers import PoolView, check_initializer, with_init
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.wire.outgoing.definitions import distinct_name
 from parallelz.compat.paths import JOBLIB_ALIAS
-from parallelz.system.joblib_hook import JOBLIB_NAME
+from parallelz.system.python.joblib_hook import JOBLIB_NAME
 
 
 class View(PoolView, Protocol):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from parallelz.client.client import Client, open_clients
 from parallelz.client.views.view import View
-from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
+from parallelz.system.python.joblib_hook import JOBLIB_NAME, check_joblib
 
 
 class _OwnClient(Client):

@@ -19,7 +19,7 @@ from parallelz.client.views.direct import DirectView
 from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.options.values import signal_name
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 POLL_PERIOD_S = 0.05
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from parallelz.client.results.joining import kind_of
 from parallelz.errors import CannotCache
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 _BY_KEYWORD = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)

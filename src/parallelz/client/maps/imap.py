@@ -43,7 +43,7 @@ from parallelz.client.results.map_results import SPLIT_COUNT_MAX, ResultIterator
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.task_group import Place, has_failed
+from parallelz.client.results.task_group import TaskRef, has_failed
 from parallelz.client.tasks import abort
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
@@ -281,7 +281,7 @@ class LazyMapIterator(ResultIterator):
 
     def _unfinished_results(self) -> Iterator[AsyncResult]:
         """Yield each task at once, because only a result that is needed stays on its host."""
-        running: list[Place] = []  # they count for the limit until they have ended
+        running: list[TaskRef] = []  # they count for the limit until they have ended
 
         def has_room() -> bool:
             return sum(each.is_pending(place) for each, place in running) < self._limit(1)

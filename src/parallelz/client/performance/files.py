@@ -6,7 +6,7 @@ import html
 import os
 from pathlib import Path
 
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 _OTHER_FORMATS = (

@@ -15,7 +15,7 @@ from parallelz.client.wire.queries import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import Usage
-from parallelz.system.processes import UsageMeter
+from parallelz.system.processes.descendants import UsageMeter
 from parallelz.transport.sockets import host_id
 
 RAN = ("ok", "error")  # statuses of tasks that ran to their end

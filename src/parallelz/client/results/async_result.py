@@ -50,8 +50,8 @@ from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
     CONTINUING_NOTE,
     CallWhenDone,
-    Place,
     ReturnWhen,
+    TaskRef,
     all_of,
     by_engine,
     cancel,
@@ -74,6 +74,7 @@ from parallelz.client.results.task_group import (
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Answer, Hold, Submission
+from parallelz.compat.former_names import advice_on
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.errors import (
     ClientClosed,
@@ -83,7 +84,6 @@ from parallelz.errors import (
     SerializationError,
     failure_count,
 )
-from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import AbortTasks
 from parallelz.protocol.states import state_of
@@ -149,7 +149,7 @@ class AsyncResult(Future[R]):
     def __init__(
         self,
         connection: Connection,
-        tasks: Submission | list[Place],
+        tasks: Submission | list[TaskRef],
         name: str = "",
         *,
         is_single: bool,
@@ -162,7 +162,7 @@ class AsyncResult(Future[R]):
         # All tasks of one submission, which is the common case and must be cheap, or a
         # selection of tasks from several submissions.
         self._submission: Submission | None = None
-        self._picked: Sequence[Place] | None = None
+        self._picked: Sequence[TaskRef] | None = None
         if isinstance(tasks, Submission):
             self._submission = tasks
             self._name = name or tasks.name
@@ -189,7 +189,7 @@ class AsyncResult(Future[R]):
         return Summary(len(self), self._done_count(), states, why)
 
     @property
-    def _places(self) -> Sequence[Place]:
+    def _places(self) -> Sequence[TaskRef]:
         if self._picked is None:
             assert self._submission is not None
             self._picked = places_of(self._submission)
@@ -199,7 +199,7 @@ class AsyncResult(Future[R]):
     def _task_count(self) -> int:
         return len(self._places) if self._submission is None else self._submission.count
 
-    def _notable_places(self) -> Iterable[tuple[int, Place]]:
+    def _notable_places(self) -> Iterable[tuple[int, TaskRef]]:
         """Return the tasks that may have failed, with their numbers."""
         submission = self._submission
         if submission is None:
@@ -904,7 +904,7 @@ class AsyncResult(Future[R]):
         places = self._places if index is None else [self._place_of(index)]
         debug_first(self._connection, places)
 
-    def _place_of(self, index: int) -> Place:
+    def _place_of(self, index: int) -> TaskRef:
         """Return the task that the result at an index comes from."""
         return self._places[index]
 
@@ -1004,7 +1004,7 @@ class AsyncResult(Future[R]):
         """Whether the caller has said what a failure shall do."""
         return False
 
-    def _regrouped(self, places: list[Place], *, is_single: bool) -> AsyncResult:
+    def _regrouped(self, places: list[TaskRef], *, is_single: bool) -> AsyncResult:
         """Return a result for these tasks that learns of their ends in the same way."""
         return AsyncResult(self._connection, places, self._name, is_single=is_single)
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from parallelz.client.results.task_group import Place, noted_ends, submissions_of, watching
+from parallelz.client.results.task_group import TaskRef, noted_ends, submissions_of, watching
 from parallelz.client.wire.connection import Connection
 
 
@@ -51,7 +51,7 @@ class Alarm:
 
 async def stream(
     connection: Connection,
-    places: Sequence[Place],
+    places: Sequence[TaskRef],
     items_of: Callable[[int], Iterable[Any]],
     *,
     is_ordered: bool,

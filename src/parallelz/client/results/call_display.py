@@ -18,7 +18,7 @@ from parallelz.client.results.failure_table import Summary, failure_line
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.results.output.live_lines import live_lines
-from parallelz.client.results.task_group import Place, deadline_of, time_left
+from parallelz.client.results.task_group import TaskRef, deadline_of, time_left
 from parallelz.client.wire.connection import Connection, Request
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.errors import RemoteError
@@ -27,8 +27,8 @@ from parallelz.protocol.answers import HAS_BEEN_RUNNING, NO_ENGINES
 from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
-from parallelz.system import footer
-from parallelz.system.lending import lenders
+from parallelz.system.output import footer
+from parallelz.system.python.lending import lenders
 
 if TYPE_CHECKING:
     from parallelz.client.results.estimate import Estimate
@@ -52,7 +52,7 @@ class Tasks(Protocol):
     _chunk_lengths: Sequence[int] | None
 
     @property
-    def _places(self) -> Sequence[Place]: ...
+    def _places(self) -> Sequence[TaskRef]: ...
     @property
     def progress(self) -> int:
         """How many items have ended."""
@@ -122,12 +122,12 @@ class News:
         if self.first_failure is None and is_failure(answer.status):
             self.first_failure = number, answer
 
-    def _number_of(self, place: Place) -> int | None:
+    def _number_of(self, place: TaskRef) -> int | None:
         """Return the number of a task in the result; None if it belongs to another."""
         return place[1] if self._picked is None else self._numbers.get(place)
 
     @cached_property
-    def _numbers(self) -> dict[Place, int]:
+    def _numbers(self) -> dict[TaskRef, int]:
         return {place: number for number, place in enumerate(self._picked or ())}
 
 

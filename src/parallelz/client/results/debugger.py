@@ -12,7 +12,7 @@ from typing import Any
 
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.reader import OutputReader
-from parallelz.client.results.task_group import Place, cancel_soon, has_failed, places_of
+from parallelz.client.results.task_group import TaskRef, cancel_soon, has_failed, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.debugger import Debugged
 from parallelz.errors import NothingToDebug
@@ -186,7 +186,7 @@ def _output_of(connection: Connection, debugged: Debugged) -> Callable[[], None]
 # -- failed tasks -------------------------------------------------------------------------
 
 
-def debug_first(connection: Connection, places: Sequence[Place]) -> None:
+def debug_first(connection: Connection, places: Sequence[TaskRef]) -> None:
     """Open the debugger of the first of these tasks that has stopped or failed.
 
     Wait for that if none has.
@@ -215,7 +215,7 @@ def debug_first(connection: Connection, places: Sequence[Place]) -> None:
         connection.wait(lambda: bool(ids & stopped.keys()), POLL_PERIOD_S)
 
 
-def _debug_place(connection: Connection, place: Place) -> None:
+def _debug_place(connection: Connection, place: TaskRef) -> None:
     submission, index = place
     submission.mark_failures_seen()
     answer = submission.answers[index]

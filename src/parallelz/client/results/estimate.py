@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import Sequence
 
-from parallelz.client.results.task_group import Place, noted_ends
+from parallelz.client.results.task_group import TaskRef, noted_ends
 from parallelz.client.wire.connection import Connection, Request
 from parallelz.errors import RemoteError
 from parallelz.protocol.messages import AskState
@@ -28,7 +28,7 @@ class Estimate:
     """
 
     def __init__(
-        self, connection: Connection, places: Sequence[Place], lengths: Sequence[int] | None
+        self, connection: Connection, places: Sequence[TaskRef], lengths: Sequence[int] | None
     ) -> None:
         self._connection = connection
         self._places = places

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from parallelz.client.results.task_group import Numbered, Place
+from parallelz.client.results.task_group import Numbered, TaskRef
 from parallelz.client.wire.pending.submission import Answer
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import arguments_text, clip, counted, printable
@@ -157,7 +157,7 @@ class Summary(NamedTuple):
         return html_table(kind, text, rows, extra=f" <progress {amounts}{colour}></progress>")
 
 
-def function_names(places: Iterable[Place]) -> str:
+def function_names(places: Iterable[TaskRef]) -> str:
     """Return the names of the first few functions that the tasks call."""
     names = list(dict.fromkeys(submission.name for submission, _ in places))
     return ", ".join(names[:NAMES_COUNT_MAX]) + ", ..." * (len(names) > NAMES_COUNT_MAX)

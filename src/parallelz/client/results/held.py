@@ -6,7 +6,7 @@ import time
 
 from parallelz.client.results.outcomes import engine_of
 from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.task_group import Numbered, Place
+from parallelz.client.results.task_group import Numbered, TaskRef
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission
@@ -14,7 +14,7 @@ from parallelz.options.values import size_text
 from parallelz.protocol.buffers import size_of
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.settings import PAYLOAD_BYTES_MAX
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import PerformanceWarning
 
 HOSTS_COUNT_MAX = 3  # that a text names
@@ -83,7 +83,7 @@ def is_better_as_input(connection: Connection, tasks: Numbered) -> bool:
     )
 
 
-def buffer_bytes(place: Place) -> int:
+def buffer_bytes(place: TaskRef) -> int:
     """Return the size of the buffers of a task's result, wherever they are."""
     answer = place[0].answers[place[1]]
     buffers = () if answer is None else answer.buffers
@@ -112,7 +112,7 @@ def warn_of_download(tasks: Numbered, why: str) -> None:
         )
 
 
-def warn_unless_here(connection: Connection, place: Place) -> None:
+def warn_unless_here(connection: Connection, place: TaskRef) -> None:
     """Warn if a lazy map has fetched a large result from another host only to pass it on."""
     answer = place[0].answers[place[1]]
     if answer is None or buffer_bytes(place) <= PAYLOAD_BYTES_MAX:

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeGuard, TypeVar, cast
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.serialize.inputs import How
@@ -221,7 +221,7 @@ class AsyncJoinedResult(AsyncResult):
     def __init__(
         self,
         connection: Connection,
-        tasks: Submission | list[Place],
+        tasks: Submission | list[TaskRef],
         name: str = "",
         *,
         dist: str = "b",

@@ -34,8 +34,8 @@ from parallelz.client.results.held import (
 )
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.task_group import (
-    Place,
     ReturnWhen,
+    TaskRef,
     cancel_soon,
     has_failed,
     noted_ends,
@@ -130,7 +130,7 @@ class AsyncMapResult(AsyncResult[list[R]]):
     def __init__(
         self,
         connection: Connection,
-        tasks: Submission | list[Place],
+        tasks: Submission | list[TaskRef],
         name: str = "",
         *,
         chunk_lengths: Sequence[int] | None = None,
@@ -303,7 +303,7 @@ class AsyncMapResult(AsyncResult[list[R]]):
         """The number of the first item of each chunk, and the number of all items."""
         return [*itertools.accumulate(self._chunk_lengths or (), initial=0)]
 
-    def _place_of(self, index: int) -> Place:
+    def _place_of(self, index: int) -> TaskRef:
         if self._chunk_lengths is None:
             return super()._place_of(index)
         item = range(len(self))[index]

@@ -18,8 +18,8 @@ from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.live_output import published
 from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submission
+from parallelz.compat.former_names import advice_on
 from parallelz.errors import ImpossibleDependency, SerializationError
-from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.first_errors import first_error_in, headline
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
@@ -30,8 +30,8 @@ from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
 from parallelz.serialize.payload import load, load_together, pickle_in
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 is_parallelz_error = operator.methodcaller("errisinstance", errors.ParallelzError)
 """The ``__tracebackhide__`` of modules whose frames pytest hides.

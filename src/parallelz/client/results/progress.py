@@ -13,7 +13,7 @@ from tqdm.std import tqdm
 
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_lines import NotebookLines, live_lines
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
 """The format of tqdm, but with our own estimate of the remaining time."""

@@ -19,7 +19,7 @@ from parallelz.client.results.held import held_among
 from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Metadata
-from parallelz.client.results.task_group import Place, deadline_of
+from parallelz.client.results.task_group import TaskRef, deadline_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.client.wire.queries import (
@@ -228,7 +228,7 @@ class AsyncHubResult(AsyncResult):
                 metadata["host"] = task.host
         return everything
 
-    def _regrouped(self, places: list[Place], *, is_single: bool) -> AsyncResult:
+    def _regrouped(self, places: list[TaskRef], *, is_single: bool) -> AsyncResult:
         return AsyncHubResult(self._connection, places, self._name, is_single=is_single)
 
     def _input_form(self) -> How | None:
@@ -261,7 +261,7 @@ class AsyncHubJoinedResult(AsyncHubResult, AsyncJoinedResult):
 
 
 def reattached(
-    connection: Connection, places: list[Place], detached: DetachedResult
+    connection: Connection, places: list[TaskRef], detached: DetachedResult
 ) -> AsyncResult:
     """Return a result for these tasks that combines them as the pickled one did."""
     tasks = connection, places, detached.name

@@ -7,7 +7,7 @@ from functools import partial
 
 from parallelz.client.results.outcomes import Failed, values_of
 from parallelz.client.wire.pending.submission import SliceAnswer, Submission
-from parallelz.system.gc_pause import collection_paused
+from parallelz.system.memory.gc_pause import collection_paused
 
 
 class SliceValues:

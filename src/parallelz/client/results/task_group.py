@@ -22,7 +22,7 @@ from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.ids import TaskId, TaskSpan, ranges, spans_of
 from parallelz.protocol.messages import CancelTasks
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning
 
 CANCEL_GRACE_S = 2.0
@@ -32,9 +32,9 @@ CONTINUING_NOTE = (
     "The tasks continue as long as their cluster does; cancel() of their result ends them."
 )
 
-Place = tuple[Submission, int]
+TaskRef = tuple[Submission, int]
 
-Numbered = Iterable[tuple[int, Place]]
+Numbered = Iterable[tuple[int, TaskRef]]
 """Tasks with their numbers in a result."""
 
 T = TypeVar("T")
@@ -67,31 +67,31 @@ def time_left(until_s: float | None) -> float | None:
     return None if until_s is None else max(until_s - time.monotonic(), 0.0)
 
 
-def places_of(submission: Submission) -> Sequence[Place]:
+def places_of(submission: Submission) -> Sequence[TaskRef]:
     """Return the places of all tasks of a submission, of which there may be millions."""
     return _Places(submission)
 
 
-class _Places(Sequence[Place]):
+class _Places(Sequence[TaskRef]):
     def __init__(self, submission: Submission) -> None:
         self.submission = submission
 
     def __len__(self) -> int:
         return self.submission.count
 
-    def __getitem__(self, index: int) -> Place:  # type: ignore[override]
+    def __getitem__(self, index: int) -> TaskRef:  # type: ignore[override]
         return self.submission, range(self.submission.count)[index]
 
-    def __iter__(self) -> Iterator[Place]:
+    def __iter__(self) -> Iterator[TaskRef]:
         return zip(repeat(self.submission), range(self.submission.count), strict=False)
 
 
-def submissions_of(places: Iterable[Place]) -> list[Submission]:
+def submissions_of(places: Iterable[TaskRef]) -> list[Submission]:
     """Return the submissions that the tasks belong to, each once and in order."""
     return list(dict.fromkeys(submission for submission, _ in places))
 
 
-def has_failed(place: Place) -> bool:
+def has_failed(place: TaskRef) -> bool:
     """Return whether a task has ended with anything but a result."""
     submission, index = place
     answer = submission.answers[index]
@@ -107,24 +107,24 @@ def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> b
     )
 
 
-def was_aborted(place: Place) -> bool:
+def was_aborted(place: TaskRef) -> bool:
     """Return whether a task was aborted or cancelled."""
     submission, index = place
     answer = submission.answers[index]
     return answer is not None and answer.status == "aborted"
 
 
-def pending_of(places: Iterable[Place]) -> list[Place]:
+def pending_of(places: Iterable[TaskRef]) -> list[TaskRef]:
     """Return the tasks that have not ended."""
     return [place for place in places if place[0].is_pending(place[1])]
 
 
-def pending_ids(places: Iterable[Place]) -> list[TaskId]:
+def pending_ids(places: Iterable[TaskRef]) -> list[TaskId]:
     """Return the ids of the tasks that have not ended."""
     return [submission.task_id(index) for submission, index in pending_of(places)]
 
 
-def pending_spans(places: Iterable[Place]) -> list[TaskSpan]:
+def pending_spans(places: Iterable[TaskRef]) -> list[TaskSpan]:
     """Return the tasks that have not ended, for an order to the controller."""
     if isinstance(places, _Places):  # without an id for each task of a long map
         session_id, numbers = places.submission.session_id, places.submission.pending_numbers()
@@ -178,7 +178,7 @@ def watching(
 
 
 @contextlib.contextmanager
-def noted_ends(places: Sequence[Place]) -> Iterator[deque[int]]:
+def noted_ends(places: Sequence[TaskRef]) -> Iterator[deque[int]]:
     """Yield the numbers of the tasks that have ended; append those that end in the block."""
     numbers = {place: number for number, place in enumerate(places)}
     ended: deque[int] = deque()
@@ -249,7 +249,7 @@ def settle(future: Future[Any], get: Callable[[], object]) -> None:
 
 def cancel(
     connection: Connection,
-    places: Sequence[Place],
+    places: Sequence[TaskRef],
     grace_s: float,
     is_ready: Callable[[], bool],
 ) -> bool:
@@ -261,7 +261,7 @@ def cancel(
     return not is_ready() or any(map(was_aborted, compress(places, were_pending)))
 
 
-def cancel_soon(connection: Connection, places: Iterable[Place]) -> None:
+def cancel_soon(connection: Connection, places: Iterable[TaskRef]) -> None:
     """Cancel tasks without waiting for the controller, and without ending their engines.
 
     A task that ignores the interrupt keeps its engine busy until it ends, because the names
@@ -296,7 +296,7 @@ def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], boo
 
 @contextlib.contextmanager
 def first_ended(
-    places: Sequence[Place], return_when: ReturnWhen, is_ready: Callable[[], bool]
+    places: Sequence[TaskRef], return_when: ReturnWhen, is_ready: Callable[[], bool]
 ) -> Iterator[Callable[[], bool]]:
     """Yield a function that checks whether the wait for the first end or failure is over."""
     if return_when not in get_args(ReturnWhen):
@@ -324,7 +324,7 @@ def is_on_ranks(connection: Connection, submission: Submission | None) -> bool:
 
 def wait_for_ranks(
     connection: Connection,
-    places: Sequence[Place],
+    places: Sequence[TaskRef],
     wait: Callable[[ReturnWhen, float | None], bool],
     error_so_far: Callable[[], Exception | None],
     timeout: float | None,

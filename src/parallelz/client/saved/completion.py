@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.saved import provenance, saving
 from parallelz.client.saved.calls import saved_tasks
 from parallelz.client.saved.reading import (
@@ -29,8 +29,8 @@ from parallelz.serialize.payload import Call
 from parallelz.serialize.references import Reference
 from parallelz.serialize.stored.calls import CallLoader, with_steps_of
 from parallelz.serialize.stored.reading import own_classes
-from parallelz.system.signal_errors import pass_on_signal_error
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning
 
 
@@ -55,7 +55,7 @@ def complete(
             f"{running_count:,} unfinished items keep their function and options. To change"
             f" them, too, first call rc.get_result({saved.about.name!r}).cancel()",
         )
-    places: list[Place] = [(task, 0) for task in earlier]
+    places: list[TaskRef] = [(task, 0) for task in earlier]
     if items:
         saving.check_served(saved)
         tasks = _tasks_for(connection, saved, items, function)

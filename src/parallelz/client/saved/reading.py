@@ -13,7 +13,7 @@ from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.saved.hosts import own_home, visiting
 from parallelz.client.saved.saved_map import SavedMap
 from parallelz.client.wire.connection import Connection
@@ -26,7 +26,7 @@ from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import AskQueues
 from parallelz.store import saved_maps
 from parallelz.store.saved_requests import Delete, Open
-from parallelz.system.gc_pause import collection_paused
+from parallelz.system.memory.gc_pause import collection_paused
 
 __tracebackhide__ = is_parallelz_error
 
@@ -96,7 +96,7 @@ class SavedMapResult(AsyncMapResult):
         self,
         connection: Connection,
         saved: SavedMap,
-        places: list[Place],
+        places: list[TaskRef],
         *,
         fail_fast: bool = False,
     ) -> None:
@@ -120,7 +120,7 @@ class SavedMapResult(AsyncMapResult):
 class SavedHubResult(AsyncHubResult, SavedMapResult):
     """The result of a saved map whose items are tasks of this client or a `SavedTask`."""
 
-    def __init__(self, connection: Connection, saved: SavedMap, places: list[Place]) -> None:
+    def __init__(self, connection: Connection, saved: SavedMap, places: list[TaskRef]) -> None:
         SavedMapResult.__init__(self, connection, saved, places)
         self._unread = self._read([task for task, _ in places if isinstance(task, SavedTask)])
         self._looks_for_tasks = bool(self._unread)

@@ -18,7 +18,7 @@ from parallelz.client import history
 from parallelz.client.maps.partition import items_named
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import MapOptions
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.client.saved import provenance
 from parallelz.client.saved.calls import records_of
 from parallelz.client.saved.hosts import Ask, ask_here, message_for, own_home, through
@@ -37,9 +37,9 @@ from parallelz.store import saved_maps
 from parallelz.store.result_cache import name_of
 from parallelz.store.saved_maps import About, Attempt
 from parallelz.store.saved_requests import CheckFree, Create, Delete, Publish, Write
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.privacy import make_private_dir
-from parallelz.system.warn_user import warn_user
+from parallelz.system.files.privacy import make_private_dir
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning
 
 WITHDRAWAL_S = 2.0  # after Ctrl-C, the controller may be out of reach
@@ -80,7 +80,7 @@ def submit_saved(
             _withdraw(connection, Delete(home, saved_maps.digest_of_name(name), about.id))
             error.add_note(f"Nothing was submitted or saved as {name!r}.")
         raise
-    places: list[Place] = [(submission, 0) for submission in submissions]
+    places: list[TaskRef] = [(submission, 0) for submission in submissions]
     return SavedMapResult(connection, saved, places, fail_fast=how["fail_fast"]), submissions
 
 

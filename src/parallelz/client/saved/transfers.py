@@ -14,7 +14,7 @@ from parallelz.options.values import size_text
 from parallelz.store.log_files import Location, Stored, pieces_of, read_body
 from parallelz.store.saved_maps import ShelfName, new_log_name
 from parallelz.store.saved_requests import PAGE_BYTES, Entry, Range, Read, Scan, Verify, Write
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 QUIET_S = 2.0  # of waiting, until the first line of progress
 LINE_PERIOD_S_MAX = 30.0

@@ -24,8 +24,8 @@ from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.payload import PLAIN
 from parallelz.sidecars.nanny import OWNER, greet
 from parallelz.sidecars.start import Answer, Order, address_towards, keep, versions_of
-from parallelz.system.forks import disowned_by_forks
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.forks import disowned_by_forks
 from parallelz.transport.addresses import LOOPBACK, Listening
 from parallelz.transport.sockets import host_id
 from parallelz.warning_categories import ClusterWarning

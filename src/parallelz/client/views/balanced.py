@@ -63,8 +63,8 @@ from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import BOUND, PLAIN, SEEDED, Call
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.python.joblib_hook import JOBLIB_NAME, check_joblib
 
 if TYPE_CHECKING:
     from parallelz.client.views.graphs import Graph

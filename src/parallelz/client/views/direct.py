@@ -42,7 +42,7 @@ from parallelz.serialize.functions.definitions import Definition, builtin_task, 
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 __tracebackhide__ = is_parallelz_error

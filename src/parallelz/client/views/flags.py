@@ -33,7 +33,7 @@ from parallelz.protocol.tags import (
     is_plain,
     is_value,
 )
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 T = TypeVar("T")

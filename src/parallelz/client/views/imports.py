@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from importlib.util import resolve_name
 from types import FrameType, ModuleType
 
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 _PARTS_OF_IMPORT = ("IMPORT_FROM", "SWAP", "POP_TOP")  # besides those that store a name
 

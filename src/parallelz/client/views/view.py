@@ -93,7 +93,7 @@ from parallelz.serialize.lazy_input.undo_log import columns_as_read
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
-from parallelz.system.text_files import read_text
+from parallelz.system.files.text_files import read_text
 
 if TYPE_CHECKING:
     from parallelz.client.actors.handle import Actor

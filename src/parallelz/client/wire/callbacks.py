@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
 
-from parallelz.system import waits
+from parallelz.system.signals import waits
 
 logger = logging.getLogger(__name__)
 

@@ -24,11 +24,11 @@ from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.serialize.reducers.shared import keep_serving, pause_serving, resume_serving
-from parallelz.system.forks import disowned_by_forks
-from parallelz.system.own_signals import ENDING_SIGNALS, signal_self
-from parallelz.system.signal_actions import FallbackHandler
-from parallelz.system.signal_delay import signal_delay
-from parallelz.transport.pool import Pool
+from parallelz.system.processes.forks import disowned_by_forks
+from parallelz.system.processes.own_signals import ENDING_SIGNALS, signal_self
+from parallelz.system.signals.signal_actions import FallbackHandler
+from parallelz.system.signals.signal_delay import signal_delay
+from parallelz.transport.arena import Arena
 from parallelz.transport.sockets import term_unused_context
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def close_all(
     pump: Pump,
     receipts: Receipts,
     callbacks: CallbackThread,
-    sharing: Pool,
+    sharing: Arena,
     tunnel: Passage | None,
 ) -> None:
     """Deliver what was submitted, then release everything."""

@@ -49,8 +49,8 @@ from parallelz.client.wire.outgoing.outbox import (
 )
 from parallelz.client.wire.outgoing.slicing import (
     SLICE_BYTES,
+    MessageContent,
     OpenMap,
-    Part,
     PreparedTask,
     Slicer,
     Take,
@@ -87,13 +87,13 @@ from parallelz.serialize.payload import (
 from parallelz.serialize.reducers.unsendable import NOT_SENT
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.calls import fill_standard_streams
-from parallelz.system.forks import disowned_by_forks
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.lending import lenders
-from parallelz.system.warn_user import warn_user
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.forks import disowned_by_forks
+from parallelz.system.python.lending import lenders
+from parallelz.transport.arena import PACKED_BYTES, Arena
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink
-from parallelz.transport.pool import PACKED_BYTES, Pool
 from parallelz.transport.sockets import new_client_id
 from parallelz.warning_categories import ClusterWarning
 
@@ -204,7 +204,7 @@ class Connection:
         self.why_stuck = ""
         self.end = ""  # why the connection is closed; "": it is open
         self._next_request = 0  # changed in the context of `_registration`
-        self._sharing = Pool.of(info, self.session_id)
+        self._sharing = Arena.of(info, self.session_id)
         self._copies = Copies()
         self.engine_names = EngineNames(partial(getattr, self.ledger, "engines"))
         self.linter = Linter(self.engine_names)
@@ -555,7 +555,7 @@ class Connection:
         *,
         pauses_gc: bool = False,
         take: Take = list,
-    ) -> Iterator[list[tuple[Definition, Part]]]:
+    ) -> Iterator[list[tuple[Definition, MessageContent]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
 
         `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
@@ -608,7 +608,9 @@ class Connection:
         finally:
             sent.close()
 
-    def _add_to_map(self, sent: OpenMap, parts: Sequence[tuple[Definition, Part]]) -> None:
+    def _add_to_map(
+        self, sent: OpenMap, parts: Sequence[tuple[Definition, MessageContent]]
+    ) -> None:
         defined = None
         with self._registration, sent.growing(self.pump.waiting) as messages:
             for definition, part in parts:

@@ -12,7 +12,7 @@ import msgspec
 from parallelz.client.wire.registration import Registration
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 NOTICE_DELAY_S = 0.2
 """If a thread waits for the task, it opens the debugger sooner, and no notice is needed."""

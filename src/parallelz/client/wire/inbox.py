@@ -47,7 +47,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import FromClient, ToClient
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.system import footer, log_relay
+from parallelz.system.output import footer, log_relay
 from parallelz.warning_categories import ClusterWarning, CorrectnessWarning, DataLossWarning
 
 _decode = msgspec.msgpack.Decoder(list[FromClient]).decode

@@ -42,11 +42,11 @@ from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import Goodbye, Message, RunMeanwhile
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import inline_bytes
-from parallelz.system import waits
-from parallelz.system.lending import Lender, refuse_in_method, running_methods
-from parallelz.system.own_signals import WAIT_MAX_S
-from parallelz.system.signal_delay import signal_delay
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.own_signals import WAIT_MAX_S
+from parallelz.system.python.lending import Lender, refuse_in_method, running_methods
+from parallelz.system.signals import waits
+from parallelz.system.signals.signal_delay import signal_delay
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.sockets import Waker
 from parallelz.warning_categories import ClusterWarning, ParallelzWarning
@@ -590,7 +590,7 @@ def _size_of(message: Message, buffers: Sequence[Buffer]) -> int:
     return size
 
 
-# -- inside a task, whose engine runs others meanwhile; see `system.lending` -----------
+# -- inside a task, whose engine runs others meanwhile; see `system.python.lending` -----------
 
 
 def wait_in_task(

@@ -20,7 +20,7 @@ import msgspec
 from parallelz.ids import EngineId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.messages import CommMessage, Message, WidgetsChanged, WidgetsUsed
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 logger = logging.getLogger(__name__)
 

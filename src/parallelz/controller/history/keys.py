@@ -13,7 +13,7 @@ from pathlib import Path
 from parallelz import settings
 from parallelz.errors import ConnectionFileError
 from parallelz.store.interface import StoreError
-from parallelz.system.privacy import make_private_dir
+from parallelz.system.files.privacy import make_private_dir
 from parallelz.transport.security import read_private, write_private
 
 logger = logging.getLogger(__name__)

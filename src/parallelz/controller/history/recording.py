@@ -25,6 +25,7 @@ from typing import Protocol
 
 import msgspec
 
+from parallelz.containers.lru import LRU
 from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.history.unclaimed import (
     OMITTED,
@@ -40,7 +41,6 @@ from parallelz.controller.links.pending_acks import PendingAck, PendingAcks
 from parallelz.controller.links.sessions import Link, Session
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.ids import Digest, SessionId, TaskId, TaskIds, session_of
-from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.envelope import Sender
@@ -72,8 +72,8 @@ from parallelz.store.record import (
     Unencoded,
     message_for,
 )
-from parallelz.system.clocks import awake_s
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.machine.clocks import awake_s
+from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit
 
 logger = logging.getLogger(__name__)

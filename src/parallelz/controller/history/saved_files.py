@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from parallelz.lru import LRU
+from parallelz.containers.lru import LRU
 from parallelz.store import saved_maps
 from parallelz.store.saved_maps import ItemEnd
 from parallelz.store.saved_requests import serve

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from parallelz.containers.lru import LRU
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.events import InputLost
 from parallelz.core.locations import Site, Value, missing_bytes, stays
 from parallelz.ids import TaskId
-from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import marker_in

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
+from parallelz.containers.lru import LRU
 from parallelz.core.locations import CONTROLLER
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId
-from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.envelope import Receiver, Sender
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions

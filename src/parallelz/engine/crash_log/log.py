@@ -49,8 +49,8 @@ from parallelz.protocol.slices import (
 )
 from parallelz.system.calls import write_parts
 from parallelz.system.files import read_at, write_at
-from parallelz.system.memory_files import free_from, new_memory_file, reserve
-from parallelz.transport.pool import Placed
+from parallelz.system.memory.memory_files import free_from, new_memory_file, reserve
+from parallelz.transport.arena import Placed
 
 CHUNK_BYTES = 1024 * 1024  # the memory for results is divided into chunks
 CHUNKS_COUNT = 256

@@ -20,9 +20,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
+from parallelz.containers.lru import LRU
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import TaskId
-from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import text_of
 

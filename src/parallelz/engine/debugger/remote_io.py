@@ -12,7 +12,7 @@ from typing import Literal
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
 from parallelz.protocol.safe_strings import clip, sendable_text
-from parallelz.system.own_signals import WAIT_MAX_S
+from parallelz.system.processes.own_signals import WAIT_MAX_S
 
 TEXT_LENGTH_MAX = 1_000_000  # characters per prompt
 PROMPT_TIMEOUT_S = 3600.0

@@ -22,12 +22,12 @@ from parallelz.engine.options import EngineOptions, port_range
 from parallelz.options.values import size_text
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.transfers import PIECE_BYTES, WINDOW_COUNT
-from parallelz.system import children, forks
-from parallelz.system.commands import module_command
-from parallelz.system.log_tee import LOG_FORMAT
-from parallelz.system.memory import usable_memory_bytes
-from parallelz.system.process_groups import IS_POSIX, lead_group, not_on_windows
-from parallelz.system.process_signals import (
+from parallelz.system.memory.limits import usable_memory_bytes
+from parallelz.system.output.log_tee import LOG_FORMAT
+from parallelz.system.processes import children, forks
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.process_groups import IS_POSIX, lead_group, not_on_windows
+from parallelz.system.processes.process_signals import (
     SIGCHLD,
     SIGKILL,
     SIGURG,

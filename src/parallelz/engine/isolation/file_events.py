@@ -38,8 +38,8 @@ from parallelz.serialize.fingerprints.uses import (
 )
 from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.system.after_import import call_after_import
-from parallelz.system.paths import is_anchored
+from parallelz.system.files.paths import is_anchored
+from parallelz.system.python.after_import import call_after_import
 
 HASHED_BYTES_MAX = 256 * 1024 * 1024
 """The client hashes larger files, so that not every engine reads all of them."""

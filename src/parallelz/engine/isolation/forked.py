@@ -15,8 +15,8 @@ from types import TracebackType
 from typing import NoReturn
 
 from parallelz.errors import PACKAGE_DIR
-from parallelz.system import internals
-from parallelz.system.own_signals import die_by
+from parallelz.system.processes.own_signals import die_by
+from parallelz.system.python import internals
 
 
 def leave(error: BaseException | None = None) -> NoReturn:

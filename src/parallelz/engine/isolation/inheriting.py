@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
-from parallelz.system import internals
-from parallelz.system.cores import limit_loaded_libraries, usable_core_count
-from parallelz.system.forks import open_descriptors
+from parallelz.system.machine.cores import limit_loaded_libraries, usable_core_count
+from parallelz.system.processes.forks import open_descriptors
+from parallelz.system.python import internals
 
 
 class Program(NamedTuple):

@@ -10,7 +10,7 @@ import math
 import time
 
 from parallelz.system.calls import find_malloc_trim
-from parallelz.system.process_memory import private_bytes
+from parallelz.system.processes.process_memory import private_bytes
 
 PERIOD_S = 0.1
 STEADY_PERIOD_S = 1.0  # unless the process grows: the next tasks would need new pages again

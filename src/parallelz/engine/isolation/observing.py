@@ -43,8 +43,8 @@ from parallelz.serialize.fingerprints.uses import (
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.reducers.decorated import CACHED
-from parallelz.system.event_loop import awaited
-from parallelz.system.packages import first_package_listing, package_listing, versions_in
+from parallelz.system.python.event_loop import awaited
+from parallelz.system.python.packages import first_package_listing, package_listing, versions_in
 
 REMEMBERED_MAX = 100  # files of one memory, each of which every later task reports
 COPIES_MAX = 20  # a sample suffices to tell that the client has other files

@@ -17,7 +17,7 @@ from typing import Any
 
 from parallelz.engine.isolation.seeding import loaded_torch, seed_imported, seed_imported_torch
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.system.after_import import call_after_import
+from parallelz.system.python.after_import import call_after_import
 
 _own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from parallelz.engine.isolation import seeded_data
 from parallelz.serialize.payload import SIMPLE_TYPES
-from parallelz.system.event_loop import awaited
+from parallelz.system.python.event_loop import awaited
 
 Library = Any  # a module or an object of numpy or torch, which parallelz does not require
 Generator = Any

@@ -11,9 +11,9 @@ from collections.abc import Callable, Container
 from functools import partial
 from types import FrameType
 
-from parallelz.system.internals import getsignal
-from parallelz.system.signal_actions import Handler, exchange_handler
-from parallelz.system.signal_errors import NUMBERS
+from parallelz.system.python.internals import getsignal
+from parallelz.system.signals.signal_actions import Handler, exchange_handler
+from parallelz.system.signals.signal_errors import NUMBERS
 
 logger = logging.getLogger(__name__)
 

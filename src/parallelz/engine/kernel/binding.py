@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from parallelz.system.lending import lenders
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.python.lending import lenders
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
-from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
 
 _attached: list[Any] = []  # the `AttachedKernel` of this engine, whose module is slow to import

@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator
 
 from parallelz.engine.slots import SLOT_VARIABLE
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.system import internals
-from parallelz.system.forks import library_with_threads, open_descriptors
+from parallelz.system.processes.forks import library_with_threads, open_descriptors
+from parallelz.system.python import internals
 
 
 class NotShareable(Exception):

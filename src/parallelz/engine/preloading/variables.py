@@ -15,7 +15,7 @@ from typing import Any
 
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks.thread_pools import native_pools
-from parallelz.system.cores import THREAD_VARIABLES
+from parallelz.system.machine.cores import THREAD_VARIABLES
 
 _POOLS = {  # as threadpoolctl names them
     "OMP_NUM_THREADS": "openmp",

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
 from parallelz.system.files import open_fd, read_at
-from parallelz.system.memory_files import appender_of, free_range, new_memory_file
+from parallelz.system.memory.memory_files import appender_of, free_range, new_memory_file
 
 QUOTED_LINES_COUNT = 5
 QUOTED_LENGTH_MAX = 2000

@@ -18,7 +18,7 @@ from parallelz.engine.isolation.spawning import MainName
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers.files import close_files_in
 from parallelz.serialize.setups.stack import setups
-from parallelz.system.forks import flush_streams
+from parallelz.system.processes.forks import flush_streams
 
 Names = dict[str, object]
 

@@ -29,9 +29,9 @@ from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, Published, cu
 from parallelz.protocol.safe_strings import sendable_text, text_of
 from parallelz.serialize import payload
 from parallelz.serialize.reducers.shared import warners
-from parallelz.system import log_relay
-from parallelz.system.streams import unbuffer_c_stdout
-from parallelz.system.terminal_lines import ChangingLines
+from parallelz.system.output import log_relay
+from parallelz.system.output.streams import unbuffer_c_stdout
+from parallelz.system.output.terminal_lines import ChangingLines
 
 _NEW_LENGTH_MAX = 4096  # characters that `write` collects before it sorts them
 LIVE_LENGTH_MAX = 64 * 1024  # characters of one stream per live update

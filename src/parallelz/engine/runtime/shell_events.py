@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from parallelz.system.after_import import call_after_import
+from parallelz.system.python.after_import import call_after_import
 
 _EVENT = "post_execute"
 _ONLY_FOR_FIGURES = ("matplotlib.", "matplotlib_inline.", "IPython.core.displaypub")

@@ -16,7 +16,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.named_imports import import_named
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.user_frames import users_part
-from parallelz.system.text_files import read_text
+from parallelz.system.files.text_files import read_text
 
 logger = logging.getLogger(__name__)
 

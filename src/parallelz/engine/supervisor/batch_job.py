@@ -21,11 +21,11 @@ from types import FrameType
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.supervisor.children import cause_of
 from parallelz.settings import OUT_OF_TIME_FILE
-from parallelz.system import processes
 from parallelz.system.backoff import Backoff
-from parallelz.system.cores import job_name
-from parallelz.system.forks import fork, reap_until
-from parallelz.system.process_signals import blocked, send_signal
+from parallelz.system.machine.cores import job_name
+from parallelz.system.processes import descendants
+from parallelz.system.processes.forks import fork, reap_until
+from parallelz.system.processes.process_signals import blocked, send_signal
 
 logger = logging.getLogger(__name__)
 
@@ -106,14 +106,14 @@ def note_out_of_time(log_dir: Path | None) -> None:
 
 def _job_age_s() -> float:
     """Return for how long the job's script has run: as this process, or as an ancestor."""
-    script, name = processes.find(os.getpid()), job_name(os.environ)
-    while script and name and job_name(processes.variables_of(script.parent)) == name:
+    script, name = descendants.find(os.getpid()), job_name(os.environ)
+    while script and name and job_name(descendants.variables_of(script.parent)) == name:
         if (
-            parent := processes.find(script.parent)
+            parent := descendants.find(script.parent)
         ) is None or parent.started_s > script.started_s:
             break  # it has just ended, or its pid was reused
         script = parent
-    return 0.0 if script is None else processes.clock() - script.started_s
+    return 0.0 if script is None else descendants.clock() - script.started_s
 
 
 def _slurm_end_s() -> float:

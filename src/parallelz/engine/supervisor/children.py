@@ -39,20 +39,20 @@ from parallelz.options.option import as_arguments, as_flags, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.states import LEAKED
 from parallelz.sidecars import start as sidecars
-from parallelz.system import children, forks, processes
 from parallelz.system.backoff import Backoff
-from parallelz.system.commands import module_command
-from parallelz.system.cores import CORES_VARIABLE, thread_variables, usable_core_count
-from parallelz.system.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
-from parallelz.system.forks import flush_streams
-from parallelz.system.joblib_hook import backend_of_engines, register_with_joblib
-from parallelz.system.memory import offer_to_oom_killer
-from parallelz.system.parenthood import lifeline_for_child
-from parallelz.system.process_groups import lead_group
-from parallelz.system.process_signals import SIGCHLD, SIGKILL, send_signal
-from parallelz.system.processes import ProcessTree
-from parallelz.system.signal_names import name_of
-from parallelz.system.streams import redirect
+from parallelz.system.files.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
+from parallelz.system.machine.cores import CORES_VARIABLE, thread_variables, usable_core_count
+from parallelz.system.memory.limits import offer_to_oom_killer
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes import children, descendants, forks
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.descendants import ProcessTree
+from parallelz.system.processes.forks import flush_streams
+from parallelz.system.processes.parenthood import lifeline_for_child
+from parallelz.system.processes.process_groups import lead_group
+from parallelz.system.processes.process_signals import SIGCHLD, SIGKILL, send_signal
+from parallelz.system.python.joblib_hook import backend_of_engines, register_with_joblib
+from parallelz.system.signals.signal_names import name_of
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import new_session_id
 from parallelz.transport.value_files import ValueFiles
@@ -119,7 +119,7 @@ class Child(msgspec.Struct, eq=False):
     backoff: Backoff = msgspec.field(default_factory=lambda: Backoff(PAUSE_MIN_S))
     kill_due_s: float = math.inf
     dump: StackDump | None = None
-    _started_s: float = msgspec.field(default_factory=processes.clock)
+    _started_s: float = msgspec.field(default_factory=descendants.clock)
     _sent: list[int] = []
 
     @property
@@ -169,9 +169,9 @@ class Child(msgspec.Struct, eq=False):
         with contextlib.suppress(ProcessLookupError):
             send_signal(self.pid, number)
 
-    def programs(self, tree: ProcessTree) -> list[processes.Process]:
+    def programs(self, tree: ProcessTree) -> list[descendants.Process]:
         """Return all processes that its tasks have started, including daemons."""
-        return tree.family(self.pid, self.session_id, self._started_s - processes.tick_s())
+        return tree.family(self.pid, self.session_id, self._started_s - descendants.tick_s())
 
     def last_words(self, log_dir: Path | None) -> str:
         """Copy what it last wrote to its descriptors to its log; return a quotation of that."""

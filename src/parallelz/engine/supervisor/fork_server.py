@@ -45,13 +45,13 @@ from parallelz.engine.supervisor.children import (
 from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
 from parallelz.serialize.modules.importer import importable
-from parallelz.system import forks
 from parallelz.system.calls import find_malloc_trim
-from parallelz.system.forks import FORKS_SAFELY, flush_streams, wait_for
-from parallelz.system.gc_pause import collection_paused
-from parallelz.system.parenthood import adopting_orphans, die_with_parent
-from parallelz.system.process_signals import SIGCHLD, SIGKILL, send_signal
-from parallelz.system.streams import redirect
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.output.streams import redirect
+from parallelz.system.processes import forks
+from parallelz.system.processes.forks import FORKS_SAFELY, flush_streams, wait_for
+from parallelz.system.processes.parenthood import adopting_orphans, die_with_parent
+from parallelz.system.processes.process_signals import SIGCHLD, SIGKILL, send_signal
 from parallelz.transport.sockets import new_session_id
 
 logger = logging.getLogger(__name__)

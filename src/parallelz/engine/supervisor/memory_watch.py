@@ -8,9 +8,9 @@ from collections.abc import Collection
 from parallelz.engine.supervisor.children import Child
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import EnginesMeasured, Usage
-from parallelz.system import process_memory, processes
-from parallelz.system.memory import OomCounter, available_bytes
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.memory.limits import OomCounter, available_bytes
+from parallelz.system.processes import descendants, process_memory
+from parallelz.system.processes.process_signals import SIGKILL
 
 CHECK_PERIOD_S = 0.5
 DYING_S = 30.0  # a process takes seconds to give back hundreds of gigabytes
@@ -22,7 +22,7 @@ class MemoryWatch:
     def __init__(self, limit: int | None) -> None:
         self._limit = limit
         self._due_s = 0.0
-        self._meter = processes.UsageMeter()
+        self._meter = descendants.UsageMeter()
         self._counter = OomCounter()
         self._kill_count = self._counter.read()
         self._unexplained_count = 0  # recent kills whose victims are not known
@@ -70,10 +70,10 @@ class MemoryWatch:
 
 
 def _enforce(limit: int, children: Collection[Child], now_s: float) -> None:
-    tree = processes.ProcessTree()
+    tree = descendants.ProcessTree()
     for child in (each for each in children if not each.end_reason):
         frames_bytes = child.started.frames_bytes  # the engine drops these above its limit
-        used = processes.memory_of(child.pid, tree.family(child.pid))
+        used = descendants.memory_of(child.pid, tree.family(child.pid))
         if used - frames_bytes > limit:
             child.is_over_limit = True
             reason = (

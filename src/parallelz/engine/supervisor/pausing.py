@@ -11,8 +11,8 @@ from collections.abc import Collection
 
 from parallelz.protocol.messages import EnginesPaused
 from parallelz.settings import PARENT_CHECK_PERIOD_S
-from parallelz.system import job_control
-from parallelz.system.processes import Process
+from parallelz.system.processes import job_control
+from parallelz.system.processes.descendants import Process
 
 
 class Pauser:

@@ -70,13 +70,13 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToSupervisor
-from parallelz.system import processes
 from parallelz.system.backoff import Backoff
-from parallelz.system.forks import FORKS_SAFELY
-from parallelz.system.parenthood import is_orphan
-from parallelz.system.process_groups import signal_group
-from parallelz.system.process_signals import SIGKILL, wake_for_signals
-from parallelz.system.processes import ProcessTree
+from parallelz.system.processes import descendants
+from parallelz.system.processes.descendants import ProcessTree
+from parallelz.system.processes.forks import FORKS_SAFELY
+from parallelz.system.processes.parenthood import is_orphan
+from parallelz.system.processes.process_groups import signal_group
+from parallelz.system.processes.process_signals import SIGKILL, wake_for_signals
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import Waker, term_context
@@ -380,7 +380,7 @@ class Supervisor:
             # Before the controller hears of it, because a retry must not meet these programs.
             tree = ProcessTree()
             left = [process for child in dead for process in child.programs(tree)]
-            processes.wait_or_kill(processes.send(left, signal.SIGTERM), PROGRAMS_GRACE_S)
+            descendants.wait_or_kill(descendants.send(left, signal.SIGTERM), PROGRAMS_GRACE_S)
         return ended
 
     def _handle_exit(self, child: Child, code: int, link: PeerLink[ToSupervisor]) -> None:
@@ -465,7 +465,7 @@ class Supervisor:
         for child in self._children.values():
             programs = child.programs(ProcessTree())
             child.signal(SIGKILL)
-            processes.send(programs, SIGKILL)
+            descendants.send(programs, SIGKILL)
             child.wait()
             child.close()
         self._children.clear()

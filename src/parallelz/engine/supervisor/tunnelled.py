@@ -11,8 +11,8 @@ import signal
 from collections.abc import Sequence
 
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system import children
-from parallelz.system.commands import module_command
+from parallelz.system.processes import children
+from parallelz.system.processes.commands import module_command
 from parallelz.transport.tunnel import SSHServer, Tunnel
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)

@@ -40,7 +40,7 @@ from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, num
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
-from parallelz.transport.pool import Placed
+from parallelz.transport.arena import Placed
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
 RELOADED_COUNT = 4  # of the first calls that are loaded again

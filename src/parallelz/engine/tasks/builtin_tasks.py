@@ -12,8 +12,8 @@ from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.setups.stack import setups
-from parallelz.system import internals
-from parallelz.system.lending import lenders
+from parallelz.system.python import internals
+from parallelz.system.python.lending import lenders
 
 
 def push(namespace: Namespace, values: dict[str, object]) -> None:

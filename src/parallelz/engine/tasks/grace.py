@@ -10,7 +10,7 @@ import signal
 import time
 
 from parallelz.engine.tasks.runner import Runner
-from parallelz.system import processes
+from parallelz.system.processes import descendants
 
 
 class Grace:
@@ -27,7 +27,7 @@ class Grace:
     def __init__(self, runner: Runner, own_handler: object, limit_s: float) -> None:
         self._runner = runner
         self._end_s = time.monotonic() + limit_s
-        self._programs: list[processes.Process] | None = None  # None: the task is in charge
+        self._programs: list[descendants.Process] | None = None  # None: the task is in charge
         if runner.running is not None and signal.getsignal(signal.SIGTERM) == own_handler:
             self._programs = runner.monitor.abandon()
 
@@ -38,4 +38,4 @@ class Grace:
             return False
         if self._programs is None:
             return self._runner.running is not None
-        return bool(processes.send(self._programs, 0))
+        return bool(descendants.send(self._programs, 0))

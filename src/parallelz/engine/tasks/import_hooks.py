@@ -14,8 +14,9 @@ from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import prevent_seeding_on_import
 from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.output import track_figures
-from parallelz.system import internals, shared_blocks
-from parallelz.system.after_import import call_after_import
+from parallelz.system.memory import shared_blocks
+from parallelz.system.python import internals
+from parallelz.system.python.after_import import call_after_import
 
 INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 

@@ -15,8 +15,8 @@ from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.tasks.runner import Runner
 from parallelz.ids import TaskId
 from parallelz.serialize.modules.files import is_own_file
-from parallelz.system import internals
-from parallelz.system.own_signals import INTERRUPT_SIGNAL, signal_main_thread
+from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL, signal_main_thread
+from parallelz.system.python import internals
 from parallelz.transport.sockets import Waker
 
 INTERRUPT_PERIOD_S = 0.05

@@ -8,13 +8,13 @@ from typing import Any
 
 from parallelz.options.values import size_text
 from parallelz.protocol.states import MEMORY_REMEDY
-from parallelz.system import internals
-from parallelz.system.memory import (
+from parallelz.system.memory.limits import (
     OOM_STATUSES,
     OomCounter,
     largest_child_bytes,
     usable_memory_bytes,
 )
+from parallelz.system.python import internals
 
 
 class KilledPrograms:

@@ -17,9 +17,9 @@ from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.serialize.functions.initializers import after_step, before_step
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.system.calls import find_malloc_trim
-from parallelz.system.cores import usable_core_count
-from parallelz.system.memory import available_bytes
-from parallelz.system.process_memory import own_pages, private_bytes, resident_bytes
+from parallelz.system.machine.cores import usable_core_count
+from parallelz.system.memory.limits import available_bytes
+from parallelz.system.processes.process_memory import own_pages, private_bytes, resident_bytes
 
 LOOK_PERIOD_S = 0.005  # a look takes microseconds, and tasks fill some megabytes meanwhile
 NOISE_BYTES = 1024**2

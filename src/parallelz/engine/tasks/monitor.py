@@ -23,10 +23,17 @@ from parallelz.engine.runtime.hints import working_directory
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks.killed_programs import KilledPrograms
 from parallelz.serialize.functions.initializers import after_step
-from parallelz.system import internals, processes
-from parallelz.system.process_memory import own_pages, reset_peak
-from parallelz.system.process_signals import SIGKILL
-from parallelz.system.processes import END_GRACE_S, Process, ProcessTree, clock, may_have_child
+from parallelz.system.processes import descendants
+from parallelz.system.processes.descendants import (
+    END_GRACE_S,
+    Process,
+    ProcessTree,
+    clock,
+    may_have_child,
+)
+from parallelz.system.processes.process_memory import own_pages, reset_peak
+from parallelz.system.processes.process_signals import SIGKILL
+from parallelz.system.python import internals
 
 SHORT_S = 200e-6  # no task starts a process faster
 SHORT_COUNT_MAX = 4
@@ -88,7 +95,7 @@ class TaskMonitor:
 
     def install(self, owner: str) -> None:
         """Make the programs that tasks start recognisable."""
-        self._owner = os.environ[processes.OWNER_VARIABLE] = owner
+        self._owner = os.environ[descendants.OWNER_VARIABLE] = owner
         self.adopt()
         after_step.append(self.adopt)
         self._killed.install()
@@ -163,7 +170,7 @@ class TaskMonitor:
 
     def adopt(self) -> None:
         """Take the programs and the directory so far as the engine's, and not the task's."""
-        self._began_s, self._earlier_pid = clock(), processes.latest_pid()
+        self._began_s, self._earlier_pid = clock(), descendants.latest_pid()
         self.directory = working_directory()
         self._end_rest()
 
@@ -219,7 +226,7 @@ class TaskMonitor:
                 self._after_task.pop()
 
     def _end_long_task(self, ran_s: float) -> None:
-        self._earlier_pid = processes.latest_pid()
+        self._earlier_pid = descendants.latest_pid()
         if ran_s >= MEASURED_S:
             self._measure([])
             # The system's peak has what happened between measurements, or with the GIL held.
@@ -232,8 +239,8 @@ class TaskMonitor:
         if self._stopped == self._running():
             known = {process.pid for process in self._ending}
             new = [each for each in self._programs() if each.pid not in known]
-            self._ending += processes.send(new, signal.SIGTERM)
-            processes.wait_or_kill(self._ending, self._kill_s - clock())
+            self._ending += descendants.send(new, signal.SIGTERM)
+            descendants.wait_or_kill(self._ending, self._kill_s - clock())
         self._stopped, self._ending, self._kill_s = None, [], math.inf
 
     # -- any thread ------------------------------------------------------------------------
@@ -255,7 +262,7 @@ class TaskMonitor:
                 grace_s = max(grace_s - END_GRACE_S, END_GRACE_S)
                 self._stopped, self._kill_s = running, clock() + grace_s
             yield
-            self._ending += processes.send(programs, signal.SIGTERM)
+            self._ending += descendants.send(programs, signal.SIGTERM)
 
     def tick(self) -> float:
         """Look after a long task; return in how many seconds to call this again."""
@@ -284,7 +291,7 @@ class TaskMonitor:
                     self._measure_s = now_s + PAUSE_FACTOR * (time.thread_time() - cpu_s)
             if now_s >= self._kill_s and self._ending:
                 below = ProcessTree().below(self._ending)
-                self._ending = processes.send(below, SIGKILL)
+                self._ending = descendants.send(below, SIGKILL)
             return PERIOD_S
         finally:
             self._lock.release()
@@ -299,24 +306,24 @@ class TaskMonitor:
             if programs := self._programs():
                 self._lock.acquire()
                 self.attend()
-            return processes.send(programs, signal.SIGTERM)
+            return descendants.send(programs, signal.SIGTERM)
 
     def kill_programs(self) -> None:
         """Kill the programs of the running task, because the engine exits in its midst."""
-        processes.wait_or_kill(processes.send(self._programs(), signal.SIGTERM), PERIOD_S)
+        descendants.wait_or_kill(descendants.send(self._programs(), signal.SIGTERM), PERIOD_S)
 
     def _measure(self, programs: list[Process]) -> None:
         pid = os.getpid()
-        self._peak_bytes = max(self._peak_bytes, processes.memory_of(pid, programs))
+        self._peak_bytes = max(self._peak_bytes, descendants.memory_of(pid, programs))
         self._file_bytes = max(self._file_bytes, own_pages().of_files)
 
     def _programs(self, *, finds_daemons: bool = True) -> list[Process]:
         """Return the processes of the running task; an earlier server's are not among them."""
         # A search reads every process of the host. If hundreds of cancelled engines do that at
         # once, they overrun their grace and are killed.
-        if not (self._has_programs or may_have_child() or processes.may_have_had_child()):
+        if not (self._has_programs or may_have_child() or descendants.may_have_had_child()):
             return []
-        tree, pid, since_s = ProcessTree(), os.getpid(), self._created_s - processes.tick_s()
+        tree, pid, since_s = ProcessTree(), os.getpid(), self._created_s - descendants.tick_s()
         family = tree.family(pid, self._owner if finds_daemons else "", since_s)
         members = {each.pid for each in family if each.parent != pid or not _is_helper(each)}
         roots = (each for each in family if each.pid in members and each.parent not in members)
@@ -325,11 +332,11 @@ class TaskMonitor:
     def _is_new(self, process: Process) -> bool:
         early_s = self._began_s - process.started_s
         return early_s <= 0 or (
-            early_s < processes.tick_s() and process.pid > self._earlier_pid
+            early_s < descendants.tick_s() and process.pid > self._earlier_pid
         )
 
 
 def _is_helper(process: Process) -> bool:
     """Return whether `multiprocessing` has started this process for its own needs."""
-    command = " ".join(processes.command_of(process.pid))
+    command = " ".join(descendants.command_of(process.pid))
     return any(f"{name} import main" in command for name in _HELPERS)

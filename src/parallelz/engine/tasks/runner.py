@@ -13,6 +13,7 @@ from functools import cache, partial
 from types import CoroutineType
 from typing import Any, Generic, TypeVar, cast
 
+from parallelz.containers.lru import LRU
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
 from parallelz.engine.isolation.seeded_data import with_own_arguments
@@ -29,7 +30,6 @@ from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
 from parallelz.ids import SessionId, TaskId, program_of
 from parallelz.lint.unseeded import watch_new_generators
-from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
 from parallelz.protocol.safe_strings import arguments_text, sendable_text
@@ -48,7 +48,7 @@ from parallelz.serialize.references import (
 )
 from parallelz.serialize.setups.stack import setups
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
-from parallelz.system import event_loop
+from parallelz.system.python import event_loop
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000  # some orders are for tasks that have already ended

@@ -10,8 +10,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any
 
-from parallelz.system.after_import import call_after_import
-from parallelz.system.cores import CORES_VARIABLE, THREAD_VARIABLES
+from parallelz.system.machine.cores import CORES_VARIABLE, THREAD_VARIABLES
+from parallelz.system.python.after_import import call_after_import
 from parallelz.warning_categories import PerformanceWarning
 
 NUMBA_POOL = "numba.np.ufunc.parallel"

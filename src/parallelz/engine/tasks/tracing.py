@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from parallelz.containers.lru import LRU
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import TaskId, task_id_of
-from parallelz.lru import LRU
 from parallelz.protocol.messages import TRACE_TAG, TraceTasks
 
 FLUSH_TIMEOUT_MS = 1000

@@ -28,7 +28,7 @@ from parallelz.launch.batch.system import BatchSystem, Job
 from parallelz.launch.launcher import LaunchedController
 from parallelz.options.history import is_postgresql
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.transport.addresses import LOOPBACKS, Listening
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id

@@ -23,10 +23,10 @@ from parallelz.controller.options import ControllerOptions, controller_parser
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts, NoCluster
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.launch.local.controller import LocalController
 from parallelz.options.option import from_json
-from parallelz.system.process_signals import signals_named
+from parallelz.system.processes.process_signals import signals_named
 from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,
@@ -76,7 +76,7 @@ class JobController(LocalController):
     _module = "parallelz.controller.process"
 
     def __init__(
-        self, place: Place, options: ControllerOptions, log: Path, runtime_dir: Path
+        self, place: LaunchContext, options: ControllerOptions, log: Path, runtime_dir: Path
     ) -> None:
         super().__init__(
             place._replace(socket_dir=str(runtime_dir)),
@@ -87,7 +87,7 @@ class JobController(LocalController):
         self.log = log
 
 
-def facts_of(place: Place) -> ClusterFacts:
+def facts_of(place: LaunchContext) -> ClusterFacts:
     """Return the facts of the cluster that this job belongs to.
 
     Raises
@@ -102,7 +102,7 @@ def facts_of(place: Place) -> ClusterFacts:
 
 
 def serve(
-    place: Place,
+    place: LaunchContext,
     options: ControllerOptions,
     log: Path,
     owner: OwnerFile | None,
@@ -202,7 +202,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     owner = None
     if args.owner_file is not None:
         owner = OwnerFile(args.owner_file, args.owner_silence_s, time.monotonic())
-    place = Place(args.profile_dir, args.cluster_id, os.getpid(), args.socket_dir)
+    place = LaunchContext(args.profile_dir, args.cluster_id, os.getpid(), args.socket_dir)
     options = from_json(args.options, ControllerOptions)
     try:
         given = None if args.file is None else read_secrets_file(args.file)

@@ -36,14 +36,20 @@ from parallelz.launch.batch.job import BatchOptions, JobNeeds, job_script, sprea
 from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
 from parallelz.launch.cluster_file import LaunchedFacts
-from parallelz.launch.launcher import EngineSet, Launcher, Place, describe_code, engine_launcher
+from parallelz.launch.launcher import (
+    EngineSet,
+    LaunchContext,
+    Launcher,
+    describe_code,
+    engine_launcher,
+)
 from parallelz.launch.local.engines import keep_previous
 from parallelz.launch.retry_limit import Attempts
 from parallelz.options.option import as_variables
-from parallelz.system.cores import thread_variables
 from parallelz.system.files import open_fd
-from parallelz.system.log_tee import last_lines
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.machine.cores import thread_variables
+from parallelz.system.output.log_tee import last_lines
+from parallelz.system.processes.process_signals import SIGKILL
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +74,9 @@ class BatchJobs(Launcher):
         if "system" in vars(cls):  # all launchers of a system share its queue
             cls.name, cls.queue = cls.system.name, _queue_of(cls.system)
 
-    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+    def __init__(
+        self, place: LaunchContext, part: str, launcher_options: Mapping[str, Any]
+    ) -> None:
         super().__init__(place, part, launcher_options)
         self._log_dir = self.log.with_suffix("")
         self._variables_file = private_file(place.profile_dir, place.cluster_id, part)

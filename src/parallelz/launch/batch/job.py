@@ -16,10 +16,10 @@ from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import with_variables
 from parallelz.launch.batch.system import BatchSystem, Request, clock, to_walltime_s
 from parallelz.launch.batch.template import fill, template_text
-from parallelz.launch.launcher import Place, engines_command
+from parallelz.launch.launcher import LaunchContext, engines_command
 from parallelz.options.option import Option
 from parallelz.options.values import to_size
-from parallelz.system.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
+from parallelz.system.processes.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
 
 OF_SYSTEM = "the site's default"
 _PATH_FIELDS = ("log", "log_dir", "profile_dir")
@@ -129,7 +129,7 @@ def job_script(
     engine: EngineOptions,
     n: int,
     log: Path,
-    place: Place,
+    place: LaunchContext,
     set_id: str,
     variables: Path | None = None,
 ) -> str:
@@ -202,7 +202,7 @@ def script_of(
     options: BatchOptions | BatchControllerOptions,
     request: Request,
     command: Sequence[str],
-    place: Place,
+    place: LaunchContext,
     variables: Path | None,
     **fields: int,
 ) -> str:

@@ -28,9 +28,9 @@ from parallelz.launch.batch.environment import (
     without_variables,
 )
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem
-from parallelz.system.own_process import user_name
-from parallelz.system.process_groups import signal_group
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.own_process import user_name
+from parallelz.system.processes.process_groups import signal_group
+from parallelz.system.processes.process_signals import SIGKILL
 
 logger = logging.getLogger(__name__)
 

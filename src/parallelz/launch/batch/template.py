@@ -6,10 +6,10 @@ import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+from parallelz.compat.former_names import advice_on
 from parallelz.errors import ClusterError
-from parallelz.former_names import advice_on
 from parallelz.options.values import nearest
-from parallelz.system.text_files import read_text
+from parallelz.system.files.text_files import read_text
 
 _FIELD = re.compile(
     r"""

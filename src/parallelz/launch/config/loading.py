@@ -31,7 +31,7 @@ from parallelz.launch.config.sections import (
 from parallelz.launch.launcher import launcher_sections, to_options
 from parallelz.options.option import options_of
 from parallelz.options.values import nearest
-from parallelz.system.text_files import read_text
+from parallelz.system.files.text_files import read_text
 
 logger = logging.getLogger(__name__)
 

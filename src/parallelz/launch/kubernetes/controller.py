@@ -33,11 +33,11 @@ from parallelz.launch.kubernetes.manifests import (
     KubernetesControllerOptions,
     controller_manifest,
 )
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
-from parallelz.system.log_tee import last_lines
-from parallelz.system.until_eof import until_eof
+from parallelz.system.output.log_tee import last_lines
+from parallelz.system.processes.until_eof import until_eof
 from parallelz.transport.addresses import LOOPBACK, Listening, listening
 from parallelz.transport.security import new_secrets, read_secrets, write_secrets
 from parallelz.transport.tunnel import KeptCommand
@@ -68,7 +68,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         self._secrets = new_secrets(place.cluster_id, runtime_dir, network, options.heartbeat)
 
     @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
+    def from_facts(cls, facts: LaunchedFacts, place: LaunchContext) -> Self:
         """Attach to a Job that another process has created; it may have ended."""
         controller = super().from_facts(facts, place)
         with contextlib.suppress(FileNotFoundError):  # it is not ready yet

@@ -39,7 +39,7 @@ from parallelz.launch.kubernetes.manifests import (
     owned_by_job,
     secret_manifest,
 )
-from parallelz.system.log_tee import last_lines
+from parallelz.system.output.log_tee import last_lines
 from parallelz.transport.security import read_connection_file, write_private
 
 LOG_LINES = 1000  # of each pod

@@ -19,11 +19,11 @@ from parallelz.engine.options import EngineOptions
 from parallelz.launch.batch.job import DrainPeriod, JobNeeds, ResubmitLimit, spread
 from parallelz.launch.batch.system import to_walltime_s
 from parallelz.launch.batch.template import fill, template_text
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import LaunchContext
 from parallelz.options.option import Option, as_arguments
 from parallelz.options.values import to_size
-from parallelz.system.commands import module_command
-from parallelz.system.shell_scripts import setup_script
+from parallelz.system.processes.commands import module_command
+from parallelz.system.processes.shell_scripts import setup_script
 
 FILES = "/run/parallelz"  # where pods find the files of the Secret
 VARIABLES, CONNECTION, SECRETS = "variables.sh", "engine.json", "controller.json"
@@ -182,7 +182,7 @@ def engines_manifest(
 def controller_manifest(
     options: KubernetesControllerOptions,
     controller: ControllerOptions,
-    place: Place,
+    place: LaunchContext,
     *,
     name: str,
     owner_silence_s: float | None,

@@ -22,8 +22,8 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
 from parallelz.launch.launcher import LaunchedController, describe_code, describe_end
 from parallelz.launch.local.engines import LocalProcess
-from parallelz.system.children import number_for_child, wait_for_pipe
-from parallelz.system.process_signals import SIGKILL
+from parallelz.system.processes.children import number_for_child, wait_for_pipe
+from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import read_secrets
 

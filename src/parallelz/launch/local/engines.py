@@ -28,23 +28,23 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import (
     EngineSet,
+    LaunchContext,
     Launcher,
-    Place,
     describe_code,
     describe_end,
     engines_command,
 )
 from parallelz.options.option import as_variables
-from parallelz.system import children
 from parallelz.system.backoff import Backoff
-from parallelz.system.cores import usable_core_count
 from parallelz.system.files import open_fd
-from parallelz.system.forks import wait_for
-from parallelz.system.log_tee import LOG_LINES_SHOWN
-from parallelz.system.pids import is_alive, kill_all, process_started, wait_for_end
-from parallelz.system.process_groups import session_of, signal_group
-from parallelz.system.process_signals import SIGKILL, send_signal
-from parallelz.system.signal_delay import signal_delay
+from parallelz.system.machine.cores import usable_core_count
+from parallelz.system.output.log_tee import LOG_LINES_SHOWN
+from parallelz.system.processes import children
+from parallelz.system.processes.forks import wait_for
+from parallelz.system.processes.pids import is_alive, kill_all, process_started, wait_for_end
+from parallelz.system.processes.process_groups import session_of, signal_group
+from parallelz.system.processes.process_signals import SIGKILL, send_signal
+from parallelz.system.signals.signal_delay import signal_delay
 
 logger = logging.getLogger(__name__)
 
@@ -62,7 +62,9 @@ class LocalProcess(Launcher):
     _log_lines_shown = LOG_LINES_SHOWN
     _keeps_streams = False  # whether it writes to our standard output and error
 
-    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+    def __init__(
+        self, place: LaunchContext, part: str, launcher_options: Mapping[str, Any]
+    ) -> None:
         super().__init__(place, part, launcher_options)
         self._name = f"the {part}"  # in messages
         self._returncode: int | None = None

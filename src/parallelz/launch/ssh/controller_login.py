@@ -42,9 +42,9 @@ from parallelz.launch.ssh.engines import (
 )
 from parallelz.system.backoff import Backoff
 from parallelz.system.calls import never_block, signal_pipe
-from parallelz.system.commands import module_arguments
-from parallelz.system.parenthood import is_orphan
-from parallelz.system.process_signals import SIGCHLD
+from parallelz.system.processes.commands import module_arguments
+from parallelz.system.processes.parenthood import is_orphan
+from parallelz.system.processes.process_signals import SIGCHLD
 from parallelz.system.sockets import new_unix_socket
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder

@@ -25,9 +25,9 @@ from parallelz.launch.launcher import describe_code, to_options
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
-from parallelz.system.commands import module_arguments, module_command
-from parallelz.system.process_signals import SIGKILL, SIGSTOP, SIGTSTP
-from parallelz.system.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
+from parallelz.system.processes.commands import module_arguments, module_command
+from parallelz.system.processes.process_signals import SIGKILL, SIGSTOP, SIGTSTP
+from parallelz.system.processes.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, check_ssh, is_user
 
 FAILED = " ! "  # in the keeper's log, before a message about a host

@@ -48,9 +48,9 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import PAUSE_MAX_S, Backoff
 from parallelz.system.calls import signal_pipe
 from parallelz.system.files import open_fd
-from parallelz.system.log_tee import last_lines
-from parallelz.system.parenthood import is_orphan
-from parallelz.system.process_signals import SIGCHLD, SIGSTOP
+from parallelz.system.output.log_tee import last_lines
+from parallelz.system.processes.parenthood import is_orphan
+from parallelz.system.processes.process_signals import SIGCHLD, SIGSTOP
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id
 from parallelz.transport.tunnel import target_of, through

@@ -16,7 +16,7 @@ from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.mutable_members import Members, is_mutable, members_in, objects_read_by
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name
-from parallelz.system.signal_errors import has_dumped
+from parallelz.system.signals.signal_errors import has_dumped
 
 
 class Survey:

@@ -21,7 +21,7 @@ from parallelz.serialize.mutable_members import Members, members_in, objects_rea
 from parallelz.serialize.reducers.sentinels import SENTINELS
 from parallelz.serialize.reducers.shared import Descriptor, is_handle, is_reseeded
 from parallelz.serialize.reducers.table import reducers
-from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
+from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
 
 _PART_BYTES_MAX = 256
 """If the average part of a value is larger, it takes longer than its entry in pickle's memo."""

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from weakref import WeakSet, WeakValueDictionary
 
+from parallelz.containers.lru import LRU
 from parallelz.ids import Digest, digest_of
-from parallelz.lru import LRU
 from parallelz.serialize.by_value import class_states, inherited
 from parallelz.serialize.by_value.snapshot import Snapshot
 from parallelz.serialize.inspection import is_sent_by_value

@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from parallelz.ids import Digest
 from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.system import internals
+from parallelz.system.python import internals
 
 Class = Any
 _Attributes = tuple[dict[str, object], object]

@@ -27,7 +27,7 @@ from parallelz.serialize.reducers.arrays import array_type, number_types, reduce
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.shared import home_of_handles
 from parallelz.serialize.reducers.table import imported_class, reducers, serializers
-from parallelz.system import internals
+from parallelz.system.python import internals
 
 CODE = (FunctionType, CACHED, type)
 

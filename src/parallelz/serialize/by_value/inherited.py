@@ -53,9 +53,14 @@ from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.sentinels import SENTINELS, name_of
 from parallelz.serialize.reducers.shared import heirs, home_of_handles, is_handle
 from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, imported_class
-from parallelz.system.forks import call_in_fork, closed_in_workers, fork_program, wait_for
-from parallelz.system.process_groups import signal_group
-from parallelz.system.process_signals import SIGKILL, send_signal
+from parallelz.system.processes.forks import (
+    call_in_fork,
+    closed_in_workers,
+    fork_program,
+    wait_for,
+)
+from parallelz.system.processes.process_groups import signal_group
+from parallelz.system.processes.process_signals import SIGKILL, send_signal
 
 Checksums = dict[str, int]
 """By the names of an object's attributes; "" stands for everything else."""

@@ -91,8 +91,8 @@ from parallelz.serialize.reducers.table import (
     reducers,
 )
 from parallelz.serialize.reducers.unsendable import reduce_unsendable, reduce_unsendable_method
-from parallelz.system import internals
-from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
+from parallelz.system.python import internals
+from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
 
 VALUE_BYTES_MAX = 1024 * 1024
 """A larger global value, pickled, is sent once and separately from its functions."""

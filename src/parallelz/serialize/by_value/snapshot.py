@@ -67,7 +67,7 @@ from parallelz.serialize.reducers.arrays import (
 )
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, reducers
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 _CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
 _REFERENCE_BYTES = 8

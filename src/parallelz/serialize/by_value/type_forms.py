@@ -17,7 +17,7 @@ from typing import Any, is_typeddict
 from parallelz.serialize.inspection import goes_by_value
 from parallelz.serialize.reducers.sentinels import known_as, name_of
 from parallelz.serialize.reducers.table import MAIN_MODULES
-from parallelz.system import internals
+from parallelz.system.python import internals
 
 _STARS = {"TypeVar": "", "TypeVarTuple": "*", "ParamSpec": "**"}
 _WITH_VALUE = {"TypeAliasType": "__value__", "NewType": "__supertype__"}

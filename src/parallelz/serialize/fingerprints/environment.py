@@ -16,7 +16,7 @@ from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.serialize.modules.uploads import LEFT_OUT
 from parallelz.settings import CACHE_FOLDER_PREFIX
-from parallelz.system.packages import (
+from parallelz.system.python.packages import (
     FROM_FOLDER,
     canonical_name,
     first_package_listing,

@@ -17,7 +17,7 @@ Question = tuple[Any, ...]
 """The name of a method of `Answers`, followed by its arguments."""
 
 
-class Place(NamedTuple):
+class Directories(NamedTuple):
     """What relative names and "~" mean on a host."""
 
     cwd: str
@@ -39,7 +39,7 @@ class Answers:
         return [getattr(self, method)(*args) for method, *args in questions]
 
     def place(self) -> tuple[str, str, str]:
-        """Return the fields of a `Place`."""
+        """Return the fields of a `Directories`."""
         return self._here.cwd, os.path.expanduser("~"), os.sep
 
     def named(self, texts: Sequence[str], paths: Sequence[str]) -> list[Use]:

@@ -26,9 +26,9 @@ from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints import environment
 from parallelz.serialize.fingerprints.environment import counts, tick_left_s, wait_for_tick
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.system import paths
 from parallelz.system.files import changed_ns as time_of_change
-from parallelz.system.privacy import make_private_dir
+from parallelz.system.files import paths
+from parallelz.system.files.privacy import make_private_dir
 
 CONTENT, SIZE, LOG, LISTING, MATCHES, TREE, VARIABLE, LINK = range(8)
 """What counts: a file's bytes; its kind and size; that it still has what was appended to it;

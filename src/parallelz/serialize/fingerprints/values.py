@@ -40,7 +40,7 @@ from parallelz.serialize.reducers.shared import attach_array
 from parallelz.serialize.reducers.table import by_name, imported_class, reducers
 from parallelz.serialize.reducers.tensors import reduce_tensor
 from parallelz.serialize.references import Reference
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 DIGEST_BYTES = 16
 

@@ -53,7 +53,7 @@ from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.references import Reference
-from parallelz.system.signal_errors import has_dumped
+from parallelz.system.signals.signal_errors import has_dumped
 
 _BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
 

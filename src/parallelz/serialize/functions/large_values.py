@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from parallelz.containers.lru import LRU
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
-from parallelz.lru import LRU
 from parallelz.serialize.functions.definitions import Definition, define
 from parallelz.serialize.payload import Payload
 

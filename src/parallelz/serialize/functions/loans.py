@@ -26,7 +26,7 @@ from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import JOINT, Call, Payload
 from parallelz.serialize.reducers.table import made_by
-from parallelz.system.signal_errors import has_dumped
+from parallelz.system.signals.signal_errors import has_dumped
 
 RATIO_MIN = 16
 """A loan pays off for this many tasks, if it has this many times the members of each."""

@@ -76,7 +76,7 @@ class Placed(Protocol):
         ...
 
 
-Place = Callable[["Graph"], Placed | None]
+PartMaker = Callable[["Graph"], Placed | None]
 """Returns the part for a graph, or None if it is not worth one."""
 
 
@@ -252,7 +252,7 @@ class Splitter:
         self,
         obj: object,
         carried: Sequence[object],
-        place: Place,
+        place: PartMaker,
         apart: Iterable[object] = (),
         known: Sequence[Summary] = (),
     ) -> tuple[Payload, list[Graph]]:
@@ -399,7 +399,7 @@ class Splitter:
         return found
 
     def _link(
-        self, common: Members, carried: Sequence[object], copies: set[int], place: Place
+        self, common: Members, carried: Sequence[object], copies: set[int], place: PartMaker
     ) -> dict[int, Graph]:
         """Return the final graphs of the collected values, by the ids of these.
 

@@ -28,7 +28,7 @@ from parallelz.serialize.payload import are_equal
 from parallelz.serialize.reducers.arrays import Array, array_type, is_private
 from parallelz.serialize.reducers.shared import home_of_handles, is_handle, reduce_shared_array
 from parallelz.serialize.reducers.table import Reducer, imported_class, reducers
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 Value = Any
 """Any object of the user."""

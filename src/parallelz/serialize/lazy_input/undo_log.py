@@ -30,7 +30,7 @@ from parallelz.serialize.lazy_input.states import (
     parts_of,
     rebuilt,
 )
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import PerformanceWarning
 
 Row = tuple[object, ...]

@@ -24,7 +24,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from parallelz.lru import LRU
+from parallelz.containers.lru import LRU
 from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Imported, Modules, Source
 from parallelz.serialize.modules.program_settings import EngineSettings, Settings
 from parallelz.serialize.namespace.injected import current_injected_globals

@@ -22,8 +22,9 @@ from functools import cache, partial, reduce
 from operator import eq, getitem
 from typing import Any, NamedTuple
 
-from parallelz.system import internals, log_relay
-from parallelz.system.after_import import call_after_import
+from parallelz.system.output import log_relay
+from parallelz.system.python import internals
+from parallelz.system.python.after_import import call_after_import
 
 Settings = Mapping[str, object]
 """Values by the name of the module that has the setting, or `ARGUMENTS`."""

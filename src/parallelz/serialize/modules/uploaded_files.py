@@ -18,8 +18,9 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from parallelz.system import file_locks, files, privacy
-from parallelz.system.mounts import mount_of
+from parallelz.system import files
+from parallelz.system.files import file_locks, privacy
+from parallelz.system.files.mounts import mount_of
 
 _held: dict[str, int] = {}  # file descriptors of locked directories, by name
 _cluster_dir: Path | None = None

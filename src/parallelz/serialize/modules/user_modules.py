@@ -42,7 +42,7 @@ from parallelz.serialize.modules.program_settings import (
 )
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers.table import MAIN_MODULES
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
 TEXTS_LENGTH_MAX = 8 * 1024 * 1024

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from parallelz.lru import LRU
+from parallelz.containers.lru import LRU
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.decorated import CACHED

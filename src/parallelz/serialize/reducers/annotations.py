@@ -15,7 +15,7 @@ from typing import Any, ForwardRef, get_args
 
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.bytecode import is_annotation
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 ARE_LAZY = sys.version_info >= (3, 14)
 IN_CLASSES = ("__annotations__", "__annotations_cache__", "__annotate_func__")

@@ -9,7 +9,7 @@ import types
 from collections.abc import Iterable, Set
 from typing import Any
 
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 LAZY_IMPORTS = (types.LazyImportType,) if hasattr(types, "LazyImportType") else ()
 """The type of the placeholders, if this Python has it."""

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from parallelz.system.paths import PORTABLE_MODULES
+from parallelz.system.files.paths import PORTABLE_MODULES
 
 NATIVE_PATH = type(Path())
 

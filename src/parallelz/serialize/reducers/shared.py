@@ -23,15 +23,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from parallelz.serialize.reducers.unsendable import ONLY_FOR_FORKS
-from parallelz.system import internals
-from parallelz.system.handle_passing import (
+from parallelz.system.memory.shared_blocks import (
+    Block,
+    address_of,
+    block_of,
+    mapped,
+    memory_of_arena,
+)
+from parallelz.system.processes.handle_passing import (
     LOCKS_ARE_HANDLES,
     new_address,
     receive_handle,
     send_handle,
 )
-from parallelz.system.lending import lenders
-from parallelz.system.shared_blocks import Block, address_of, block_of, mapped, memory_of_arena
+from parallelz.system.python import internals
+from parallelz.system.python.lending import lenders
 
 _HANDLES = {
     "_ctypes": {"Array", "Structure", "_SimpleCData"},

@@ -12,7 +12,7 @@ from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type
 from parallelz.serialize.reducers.shared import Descriptor, heirs, warners
-from parallelz.system.lending import lenders
+from parallelz.system.python.lending import lenders
 
 Tensor = Any
 """A tensor. The type is not named, because torch may not be installed."""

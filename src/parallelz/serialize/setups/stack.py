@@ -19,7 +19,7 @@ from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import Scope, current_injected_globals
 from parallelz.serialize.setups.setup import Setup
 from parallelz.serialize.setups.steps import run_step
-from parallelz.system.lending import lenders
+from parallelz.system.python.lending import lenders
 
 BUSY_RETRY_S = 0.1
 

@@ -33,7 +33,7 @@ from parallelz.serialize.setups.imports import around_imports
 from parallelz.serialize.setups.setup import Setup
 from parallelz.serialize.setups.slots import Reach
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
-from parallelz.system.event_loop import awaited
+from parallelz.system.python.event_loop import awaited
 
 Links = Sequence[tuple[str, str, int]]
 """See `LINKS`: the module and the name of a variable, and the index of its object."""

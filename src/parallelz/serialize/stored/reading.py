@@ -19,9 +19,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from weakref import WeakSet, proxy
 
+from parallelz.containers.lru import LRU
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
-from parallelz.lru import LRU
 from parallelz.protocol.buffers import Frame
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_cache, class_states
@@ -29,8 +29,8 @@ from parallelz.serialize.by_value.class_cache import KEPT_COUNT_MAX
 from parallelz.serialize.stored.names import named
 from parallelz.serialize.stored.outlines import Outline, StoredClasses
 from parallelz.serialize.stored.pickle_graph import PickleGraph
-from parallelz.system.signal_errors import pass_on_signal_error
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning
 
 _MARK_OF_CLASS = re.compile(rb"_class_of|_make_skeleton_")

@@ -25,7 +25,7 @@ import msgspec
 from parallelz.ids import number_of, session_of
 from parallelz.store.restored import REFUSAL
 from parallelz.store.rows import COLUMNS, Row
-from parallelz.store.slices import SHARED_COLUMNS, Part
+from parallelz.store.slices import SHARED_COLUMNS, SliceRow
 
 SIGNATURE_COLUMNS = ("task_signature", "result_signature")
 
@@ -108,7 +108,7 @@ class Signer:
             signatures.append(self._joined(part, [values]) if has_data else None)
         return (*row, *signatures)
 
-    def of_part(self, part: Part) -> Row:
+    def of_part(self, part: SliceRow) -> Row:
         """Return `SIGNATURE_COLUMNS` for tasks of a slice: for each one what `signed` gives.
 
         Arguments that were stored before keep their signatures, whether these are valid or not.

@@ -30,7 +30,7 @@ from parallelz.store.rows import (
     Row,
     legible,
 )
-from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, Part
+from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, SliceRow
 from parallelz.store.tables import Tables
 
 FETCH_COUNT = 1000  # rows that are fetched at once and checked in Python
@@ -158,7 +158,7 @@ class PostgresTables(Tables):
             raise StoreError("PostgreSQL: another program has just changed unfinished tasks")
         return row
 
-    def put_parts(self, parts: Sequence[Part]) -> None:
+    def put_parts(self, parts: Sequence[SliceRow]) -> None:
         """See `Tables.put_parts`."""
         if not parts:
             return

@@ -14,10 +14,10 @@ import sqlite3
 import threading
 from pathlib import Path
 
-from parallelz.system.file_locks import is_network_locked
 from parallelz.system.files import open_fd
-from parallelz.system.mounts import mount_of
-from parallelz.system.paths import SQLITE_WITHOUT_LOCKS, file_uri
+from parallelz.system.files.file_locks import is_network_locked
+from parallelz.system.files.mounts import mount_of
+from parallelz.system.files.paths import SQLITE_WITHOUT_LOCKS, file_uri
 
 BUSY_TIMEOUT_S = 2.0  # how long a call waits for another process that keeps the file locked
 

@@ -32,7 +32,7 @@ from parallelz.store.interface import StoreError
 from parallelz.store.record import FiledFrame, FiledItem
 from parallelz.system import files
 from parallelz.system.calls import copying_to
-from parallelz.system.mounts import mount_of
+from parallelz.system.files.mounts import mount_of
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):

@@ -50,7 +50,8 @@ from parallelz.store.sqlite.file import (
 from parallelz.store.sqlite.item_files import ItemFiles, files_of
 from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions, tighten
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
-from parallelz.system import files, privacy
+from parallelz.system import files
+from parallelz.system.files import privacy
 
 logger = logging.getLogger(__name__)
 

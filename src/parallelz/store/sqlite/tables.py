@@ -28,7 +28,7 @@ from parallelz.store.rows import (
     TableRows,
     legible,
 )
-from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, Part
+from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, SliceRow
 from parallelz.store.tables import Tables
 
 logger = logging.getLogger(__name__)
@@ -178,7 +178,7 @@ class SqliteTables(Tables):
         self._db.execute("DELETE FROM task_rows WHERE rowid = ?", [rowid])
         return row
 
-    def put_parts(self, parts: Sequence[Part]) -> None:
+    def put_parts(self, parts: Sequence[SliceRow]) -> None:
         """See `Tables.put_parts`."""
         self._db.executemany(_PUT_ROW, [(part.rowid, *part.row()) for part in parts])
         slices = (part for part in parts if not part.is_alone)

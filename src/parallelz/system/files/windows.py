@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from parallelz.system import win32
 from parallelz.system.backoff import Backoff
-from parallelz.system.privacy import windows as access_lists
+from parallelz.system.files.privacy import windows as access_lists
 
 assert sys.platform == "win32"
 

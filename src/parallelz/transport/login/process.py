@@ -15,10 +15,10 @@ import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.protocol.safe_strings import printable
-from parallelz.system import streams
-from parallelz.system.forks import closed_in_workers
-from parallelz.system.log_tee import LOG_LINES_SHOWN
-from parallelz.system.prompts import start_shielded
+from parallelz.system.output import streams
+from parallelz.system.output.log_tee import LOG_LINES_SHOWN
+from parallelz.system.processes.forks import closed_in_workers
+from parallelz.system.processes.prompts import start_shielded
 from parallelz.transport.login.greeting import MARK, Greeting, how_to_create
 from parallelz.transport.login.multiplexer import (
     WAKE_PERIOD_S,

@@ -13,7 +13,7 @@ import msgspec
 
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.forks import closed_in_workers
+from parallelz.system.processes.forks import closed_in_workers
 from parallelz.transport.addresses import LOOPBACK
 from parallelz.transport.login.multiplexer import Stream, in_thread
 from parallelz.transport.login.process import LoginRefused

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.options.values import named, to_path, to_text
-from parallelz.system.shell_scripts import quoted_path, start_script
+from parallelz.system.processes.shell_scripts import quoted_path, start_script
 from parallelz.transport.login.calls import posix_path
 from parallelz.transport.login.greeting import BOOTSTRAP
 from parallelz.transport.security import write_private

@@ -14,8 +14,8 @@ import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.system.backoff import Backoff
-from parallelz.system.forks import disowned_by_forks
-from parallelz.system.prompts import can_prompt
+from parallelz.system.processes.forks import disowned_by_forks
+from parallelz.system.processes.prompts import can_prompt
 from parallelz.transport.login.calls import Call, Reply, encode
 from parallelz.transport.login.multiplexer import WAKE_PERIOD_S, Multiplexer, Stream
 from parallelz.transport.login.process import NOTICE_S, LoginProcess, LoginRefused

@@ -8,8 +8,8 @@ from typing import Any, Literal
 
 from parallelz.client.wire.widgets import is_open
 from parallelz.ipython_shell import is_notebook, running_shell
-from parallelz.system import footer, streams
-from parallelz.system.terminal_lines import as_shown
+from parallelz.system.output import footer, streams
+from parallelz.system.output.terminal_lines import as_shown
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
 

@@ -19,7 +19,7 @@ from parallelz.ids import EngineId, TaskId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
-from parallelz.system import streams
+from parallelz.system.output import streams
 
 LINES_MAX = 1000
 LINES_PER_S = 10

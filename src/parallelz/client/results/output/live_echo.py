@@ -13,7 +13,7 @@ from parallelz.client.results.output.display import (
 )
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.output.reader import NOTHING, OutputReader
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.ids import NOWHERE, EngineId
 from parallelz.ipython_shell import is_notebook
 
@@ -24,7 +24,7 @@ WIDGETS_COUNT_MAX = 20
 class _Task:
     """What has been read of the output of one task."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: TaskRef) -> None:
         self.reader = OutputReader(place)
         self.engine_id: EngineId = NOWHERE
         self.offsets = dict.fromkeys(KINDS, 0)  # how much of each stream was passed on
@@ -42,10 +42,10 @@ class LiveEcho:
     def __init__(self, *, has_headings: bool, is_only_copy: bool = False) -> None:
         self._echo = OutputEcho(has_headings=has_headings, is_only_copy=is_only_copy)
         self._writer = HeadedWriter(has_headings=has_headings)
-        self._tasks: dict[Place, _Task] = {}  # that may have more output
+        self._tasks: dict[TaskRef, _Task] = {}  # that may have more output
         self._widget_count = 0
 
-    def read(self, place: Place, *, is_last: bool) -> None:
+    def read(self, place: TaskRef, *, is_last: bool) -> None:
         """Show the new output of a task; with `is_last`, also an unfinished line."""
         task = self._tasks.get(place) or self._tasks.setdefault(place, _Task(place))
         task_id = place[0].task_id(place[1])

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from parallelz.ipython_shell import is_notebook
-from parallelz.system import footer, streams
+from parallelz.system.output import footer, streams
 
 LINES_MAX = 16
 

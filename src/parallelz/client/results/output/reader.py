@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import TaskRef
 from parallelz.ids import EngineId
 from parallelz.protocol.outputs import Outputs, cut_mark
 
@@ -27,7 +27,7 @@ class NewOutput(NamedTuple):
 class OutputReader:
     """Reads the output of one task. A retry of the task begins again."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: TaskRef) -> None:
         self._submission, self._index = place
         self._lengths = (0, 0)  # of what was read of stdout and stderr
         self._displays: list[dict[str, Any]] = []

@@ -11,7 +11,7 @@ from typing import Self
 from parallelz.client.results.output.display import KINDS, HeadedWriter
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
-from parallelz.client.results.task_group import Place, submissions_of, watching
+from parallelz.client.results.task_group import TaskRef, submissions_of, watching
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
 
@@ -30,7 +30,7 @@ class OutputStream:
 
     def __init__(
         self,
-        places: Sequence[Place],
+        places: Sequence[TaskRef],
         callbacks: CallbackThread,
         look: Callable[[], object],
         *,
@@ -40,7 +40,7 @@ class OutputStream:
         self._look = look
         self._writer = HeadedWriter(has_headings=has_headings)
         self._readers = {place: OutputReader(place) for place in places}
-        self._changing: dict[Place, list[str]] = {}  # progress bars
+        self._changing: dict[TaskRef, list[str]] = {}  # progress bars
         self._lines = live_lines()
         self._watching = watching(submissions_of(places), self._note, is_live=True)
         self._lock = threading.Lock()
@@ -64,7 +64,7 @@ class OutputStream:
         if (submission, index) in self._readers:
             self._callbacks.call(partial(self._show, (submission, index)))
 
-    def _show(self, task: Place) -> None:
+    def _show(self, task: TaskRef) -> None:
         with self._lock:
             new = self._readers[task].read()
             if new is None:
@@ -77,7 +77,7 @@ class OutputStream:
                 self._writer.display(new.engine_id, (task, place), display)
             self._show_changing(task, new)
 
-    def _show_changing(self, task: Place, new: NewOutput) -> None:
+    def _show_changing(self, task: TaskRef, new: NewOutput) -> None:
         if not any(new.changing):
             self._changing.pop(task, None)
         else:

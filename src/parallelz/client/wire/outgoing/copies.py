@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from parallelz.lru import LRU
+from parallelz.containers.lru import LRU
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.serialize.payload import are_equal
 

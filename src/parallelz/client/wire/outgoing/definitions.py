@@ -18,9 +18,9 @@ import msgspec
 
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.versions import PackageVersions
+from parallelz.containers.lru import LRU
 from parallelz.ids import Digest
 from parallelz.lint.linter import Linter
-from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions
@@ -34,7 +34,7 @@ from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
 from parallelz.serialize.setups.engine_names import EngineNames
-from parallelz.system.warn_user import warn_user
+from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
 CHECK_S_MAX = 0.004

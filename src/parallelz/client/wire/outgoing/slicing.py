@@ -260,7 +260,7 @@ class PreparedTask(NamedTuple):
     call: arguments.OpenCall | None  # with the results that are its inputs
 
 
-Part = Items | PreparedTask
+MessageContent = Items | PreparedTask
 """The content of one message: the items of a slice, or one task with buffers or inputs."""
 
 
@@ -299,7 +299,9 @@ class OpenMap:
                 self._growing = None
                 waiting.extend(held)
 
-    def add(self, number: int, definition: Definition, part: Part) -> tuple[Submission, Item]:
+    def add(
+        self, number: int, definition: Definition, part: MessageContent
+    ) -> tuple[Submission, Item]:
         """Expect the tasks of a part, from `number` on. The caller must hold the lock."""
         session_id, now_s, options = self._ledger.session_id, self._now_s, self._options
         last = self._growing
@@ -334,9 +336,9 @@ class OpenMap:
             self._ledger.awaited.end_in_map(submission, 0)
 
 
-def slices_of(tasks: Iterable[PreparedTask]) -> list[tuple[Definition, Part]]:
+def slices_of(tasks: Iterable[PreparedTask]) -> list[tuple[Definition, MessageContent]]:
     """Combine pickled calls of the same function, without buffers or inputs, into slices."""
-    parts: list[tuple[Definition, Part]] = []
+    parts: list[tuple[Definition, MessageContent]] = []
     for task in tasks:
         definition, pickled, call = task
         before, items = parts[-1] if parts else (definition, None)

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
+from parallelz.containers.lru import LRU
 from parallelz.ids import EngineId
-from parallelz.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
@@ -17,7 +17,7 @@ from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import MAIN_MODULES
-from parallelz.system.packages import first_package_listing, versions_in
+from parallelz.system.python.packages import first_package_listing, versions_in
 from parallelz.warning_categories import CorrectnessWarning
 
 

@@ -1,0 +1,287 @@
+"""Controls a cluster on another host, by way of its watcher there."""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import secrets
+import signal
+import weakref
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+
+from parallelz.client.client import Client
+from parallelz.client.wire.connection import Connection
+from parallelz.cluster.local import refuse_in_imports
+from parallelz.cluster.orders import Order, Progress, Request, State
+from parallelz.errors import ClusterError
+from parallelz.launch.cluster_file import NoCluster
+from parallelz.launch.config.files import read_configuration
+from parallelz.launch.config.options import with_arguments
+from parallelz.launch.launcher import EngineSet, LaunchedController
+from parallelz.launch.names import ClusterOptions
+from parallelz.launch.visitors import OnAnotherNode
+from parallelz.transport.login.calls import Reply, encode
+from parallelz.transport.login.script import Site
+from parallelz.transport.login.visit import Visit
+from parallelz.transport.tunnel import SSHServer
+
+logger = logging.getLogger(__name__)
+
+_FAR_END = "parallelz.cluster.watcher_access"
+_OTHER_NODES = "parallelz.cluster.other_nodes"
+
+
+class RemoteControl:
+    """Has the methods and attributes of `LocalControl`, and calls those of the watcher's.
+
+    Parameters
+    ----------
+    arguments
+        Those of `Cluster`. The other host combines them with its configuration files.
+    """
+
+    def __init__(self, arguments: Mapping[str, Any], at_exit: Callable[[], object]) -> None:
+        self._site = Site.of(*(arguments[name] for name in Site._fields))
+        SSHServer.of(self._site.host)  # each mistake that shows here saves a login
+        options = ClusterOptions(**with_arguments({}, arguments).get("Cluster", {}))
+        if options.controller == "ssh":
+            raise ClusterError(
+                'give host or controller="ssh", not both: with host, the controller runs there'
+            )
+        self._arguments = msgspec.msgpack.decode(encode(arguments))
+        self.profile_dir = Path(self._site.profile_dir)
+        self.cluster_id = self._site.cluster_id
+        self.shutdown_atexit = True
+        self.n = options.n
+        self._configured_timeout_s = options.engine_timeout
+        self._assigned_timeout_s: float | None = None
+        self.connections: list[Connection] = []
+        self._at_exit = at_exit
+        self._state = State()
+        self._visit: Visit | None = None
+        self._address = ""  # of the watcher; "": it is on another node
+
+    def attach(self) -> None:
+        """Take up a running cluster."""
+        # A running watcher has the configuration of the start, and does not read ours.
+        given = read_configuration(None, given=self._arguments["config"] or {})
+        self._assigned_timeout_s = given.get("Cluster", {}).get("engine_timeout")
+        self._open(Order(self._arguments, attaches=True))
+        if self._address:
+            self.to_dict()
+
+    # -- state ---------------------------------------------------------------------------------
+
+    @property
+    def site(self) -> Site:
+        """Where clients find the cluster."""
+        return self._site._replace(cluster_id=self.cluster_id)
+
+    @property
+    def socket_dir(self) -> str:
+        """Identifies this run of the cluster; "" if it is not known to be running."""
+        return self._state.socket_dir
+
+    @property
+    def engine_timeout(self) -> float:
+        """What the user has assigned, or else the option as the other host knows it."""
+        assigned_s = self._assigned_timeout_s
+        return self._configured_timeout_s if assigned_s is None else assigned_s
+
+    @engine_timeout.setter
+    def engine_timeout(self, timeout_s: float) -> None:
+        self._assigned_timeout_s = timeout_s
+
+    def controller(self) -> LaunchedController | None:
+        """Return a new snapshot of the controller's launcher."""
+        self.to_dict()
+        return self.shown_controller()
+
+    def shown_controller(self) -> LaunchedController | None:
+        """Return the latest snapshot, without using the network."""
+        return cast("LaunchedController | None", self._state.controller)
+
+    def engine_sets(self) -> dict[str, EngineSet]:
+        """Return new snapshots of the engines' launchers."""
+        self.to_dict()
+        return self.shown_engine_sets()
+
+    def shown_engine_sets(self) -> dict[str, EngineSet]:
+        """Return the latest snapshots, without using the network."""
+        return cast("dict[str, EngineSet]", dict(self._state.engine_sets))
+
+    def may_get_engines(self, present_count: int) -> bool:
+        """Return whether more engines may join. While the host cannot be asked, they may."""
+        try:
+            return bool(self._call_if_running("may_get_engines", present_count))
+        except ClusterError:
+            return True
+
+    def engine_count(self, n: int | None) -> int:
+        """Return how many engines to start. The default depends on the other host."""
+        self._prepare()
+        return int(self._call("engine_count", self.n if n is None else n))
+
+    def to_dict(self) -> dict[str, object]:
+        """Return the content of the cluster file, or {} if the cluster is not running."""
+        return dict(self._call_if_running("to_dict") or {})
+
+    def where(self) -> str:
+        """Return the arguments that select its host and profile, for messages."""
+        given = (
+            (name, getattr(self._site, name)) for name in ("host", "profile", "profile_dir")
+        )
+        return ", ".join(f"{name}={text!r}" for name, text in given if text)
+
+    # -- clients -------------------------------------------------------------------------------
+
+    def add_client(self, client: Client) -> None:
+        """Remember a new client."""
+        still_open = [each for each in self.connections if not each.is_closed]
+        self.connections = [*still_open, client.connection]
+
+    def all_connections(self) -> list[Connection]:
+        """Return `connections`."""
+        return self.connections
+
+    # -- starting ------------------------------------------------------------------------------
+
+    def start_cluster(self, n: int | None) -> None:
+        """Start the controller and engines."""
+        self._start("start_cluster", self.n if n is None else n)
+
+    def start_controller(self) -> None:
+        """Start the controller."""
+        self._start("start_controller")
+
+    def start_engines(self, *arguments: object) -> str:
+        """Start a set of engines; return its id."""
+        return str(self._call("start_engines", *arguments))
+
+    def wait_for_engines(self, client: Client, n: int) -> None:
+        """Wait until the watcher, which knows why engines fail, and the client see `n`."""
+        self._call("wait_for_engines", n, self._assigned_timeout_s)
+        client.wait_for_engines(n, timeout=self.engine_timeout, interactive=False)
+
+    def mark_watcher(self, log: Path) -> None:
+        """Refuse, because the cluster has its watcher."""
+        raise ClusterError(f"the watcher of this cluster runs on {self._site.host}")
+
+    # -- stopping and changing -----------------------------------------------------------------
+
+    def stop_engines(self, engine_set_id: str | None) -> None:
+        """Stop one set of engines or all sets."""
+        self._call_if_running("stop_engines", engine_set_id)
+
+    def stop_cluster(self) -> None:
+        """Stop all engines, and then the controller."""
+        try:
+            self._call_if_running("stop_cluster")
+        except OnAnotherNode:
+            assert self._visit is not None
+            self._visit.call(f"{_OTHER_NODES}:stop_for_visit", encode(self._order_to_attach()))
+        self.connections = []
+        self.leave()
+
+    stop_controller = stop_cluster  # the watcher ends with it, and leaves no jobs behind
+
+    def restart_engines(self, engine_set_id: str | None) -> None:
+        """Replace one set of engines or all sets."""
+        self._call("restart_engines", engine_set_id)
+
+    def signal_engines(self, signum: int, engine_set_id: str | None) -> None:
+        """Send a signal to engines, by its name, because systems differ in the numbers."""
+        self._call("signal_engines", signal.Signals(signum).name, engine_set_id)
+
+    def leave(self) -> None:
+        """Forget the cluster, and log out unless clients need the login."""
+        atexit.unregister(self._at_exit)
+        visit, self._visit, self._state = self._visit, None, State()
+        if visit is not None:
+            visit.close()
+
+    # -- inside --------------------------------------------------------------------------------
+
+    def _prepare(self) -> None:
+        """Start a watcher for a new cluster, unless there is one."""
+        if self.socket_dir:
+            self.to_dict()  # notices if the cluster has ended
+        if self._visit is None:
+            refuse_in_imports()
+            if self._site.environment is None:  # it must not depend on an earlier cluster
+                self._site = self._site._replace(setup=":")
+            self._open(Order(self._arguments))
+            atexit.register(self._at_exit)
+
+    def _start(self, method: str, *arguments: object) -> None:
+        self._prepare()
+        self._call(method, *arguments)
+        if self.cluster_id != self._site.cluster_id:
+            logger.warning(
+                "Another cluster of yours is running on %s, so this one has the id %r. To come"
+                " back to it, call Client(%s, cluster_id=%r)",
+                *(self._site.host, self.cluster_id, self.where(), self.cluster_id),
+            )
+
+    def _open(self, order: Order) -> None:
+        visit = self._visit = Visit(self._site)
+        # The first finalizer also registers Python's hook for them, which must run after ours.
+        weakref.finalize(self, visit.close)
+        try:
+            try:
+                self._find_watcher(visit, order)
+            except OnAnotherNode:  # clients and `stop_cluster` only need the controller
+                socket_dir = visit.call(f"{_OTHER_NODES}:find_for_visit", encode(order))
+                self._state = State(socket_dir)
+        except BaseException:
+            self.leave()
+            raise
+
+    def _order_to_attach(self) -> Order:
+        arguments = {**self._arguments, "cluster_id": self.cluster_id}
+        return Order(arguments, attaches=True, socket_dir=self.socket_dir)
+
+    def _find_watcher(self, visit: Visit, order: Order) -> None:
+        answer = visit.call(f"{_FAR_END}:open_watcher", encode(order))
+        self._address = msgspec.msgpack.decode(answer, type=Reply).result(visit.host)
+
+    def _call_if_running(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        try:
+            return self._call(method, *arguments)
+        except NoCluster:
+            self.leave()
+            return None
+
+    def _call(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
+        """Call a method in the watcher, exactly once even if the login breaks."""
+        request = encode(Request(secrets.token_hex(8), method, list(arguments)))
+        while True:
+            progress = msgspec.msgpack.decode(self._ask(request), type=Progress)
+            self._update(progress.state)
+            for text in progress.warnings:
+                logger.warning("On %s: %s", self._site.host, text)
+            if progress.reply is not None:
+                return progress.reply.result(self._site.host)
+
+    def _ask(self, request: bytes) -> bytes:
+        answer: bytes | None = None
+        if (visit := self._visit) is not None:
+            answer = visit.call(f"{_FAR_END}:ask_watcher", self._address, request)
+            if answer is None and self.socket_dir:  # the cluster may have outlived its watcher
+                self._find_watcher(visit, self._order_to_attach())
+                answer = visit.call(f"{_FAR_END}:ask_watcher", self._address, request)
+        if answer is None:
+            raise NoCluster(
+                f"this cluster is not running on {self._site.host}; start it with"
+                " start_cluster_sync()"
+            )
+        return answer
+
+    def _update(self, state: State) -> None:
+        self._state = state
+        self.profile_dir, self.cluster_id = Path(state.profile_dir), state.cluster_id
+        self._configured_timeout_s = state.engine_timeout

@@ -1,0 +1,199 @@
+"""Keeps the module paths and names of earlier releases working, for imports and for pickles.
+
+Histories and users' files contain pickles, which name our functions and classes by module. So
+these names are a stored format, like the paths in the documentation. When you move or rename
+one, add a line to `MOVED`; tests/releases shows which ones you missed.
+
+An old path imports as an empty module that looks up its names here. A module that still exists
+does the same for the names that it has lost. Nothing runs until a lookup has failed.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+from parallelz.compat.paths import PATHS
+from parallelz.system.python.after_import import call_after_import
+
+PICKLE_VERSION = 6
+"""The version of the names in today's pickles; the releases so far have 1 to 5.
+
+Increase it for each release whose pickles the previous one cannot load. Histories record it.
+"""
+
+MOVED = {
+    **PATHS,
+    # Since version 1
+    "client.balanced": "client.views.balanced",
+    "client.broadcast": "client.views.direct",
+    "client.dag": "client.interop.dag",
+    "client.dag:HasMetadata": "client.views.graphs:HasMetadata",
+    "client.definitions": "client.wire.definitions",
+    "client.dependencies": "client.views.dependencies",
+    "client.detached": "client.results.detached",
+    "client.direct": "client.views.direct",
+    "client.executor": "client.executors.executor",
+    "client.graphs": "client.views.graphs",
+    "client.imap": "client.maps.imap",
+    "client.interop:register_joblib_backend": ":register_joblib_backend",
+    "client.joblib_backend": "client.executors.joblib_backend",
+    "client.limits": "client.wire.backpressure",
+    "client.map_results": "client.results.map_results",
+    "client.outcomes": "client.results.outcomes",
+    "client.past_session": "client.history",
+    "client.recorded": "client.results.recorded",
+    "client.remote": "client.views.remote",
+    "client.results:AsyncResult": ":AsyncResult",
+    "client.session": "client.tasks",
+    "client.session:Targets": "client.engines:Targets",
+    "client.streaming": "client.results.streaming",
+    "client.view": "client.views.view",
+    "protocol.conditions:Guard": "protocol.conditions:GuardedFunction",
+    "protocol.functions:Reference": ":Reference",
+    "protocol.pickling:_import_attribute": "protocol.reducers:import_attribute",
+    # Since version 2
+    "client.results.streaming": "client.results.output.streaming",
+    "client.wire.definitions": "client.wire.outgoing.definitions",
+    "engine.verbs": "engine.tasks.builtin_tasks",
+    "guests": "sidecars",
+    "guests.start": "sidecars.start",
+    "launch.configuration_sections": "launch.config.sections",
+    "protocol.arrays": "serialize.reducers.arrays",
+    "protocol.bundles": "serialize.modules.bundles",
+    "protocol.class_states": "serialize.by_value.class_states",
+    "protocol.code": "serialize.reducers.code",
+    "protocol.conditions": "serialize.conditions",
+    "protocol.decorated": "serialize.reducers.decorated",
+    "protocol.executed": "serialize.execute_reply",
+    "protocol.failures": "serialize.exceptions",
+    "protocol.fresh_copies": "serialize.functions.definitions",
+    "protocol.functions": "serialize.functions.definitions",
+    "protocol.graphs": "serialize.functions.object_graph",
+    "protocol.initializers": "serialize.functions.initializers",
+    "protocol.inputs": "serialize.inputs",
+    "protocol.item_pickler": "serialize.item_pickler",
+    "protocol.last_resort": "serialize.reducers.dill_fallback",
+    "protocol.left_behind": "serialize.reducers.unsendable",
+    "protocol.loans": "serialize.functions.loans",
+    "protocol.mapped_files": "serialize.reducers.files",
+    "protocol.members": "serialize.mutable_members",
+    "protocol.parts": "serialize.functions.large_values",
+    "protocol.payload": "serialize.payload",
+    "protocol.pickled_classes": "serialize.by_value.class_cache",
+    "protocol.pickling": "serialize.by_value.pickler",
+    "protocol.prefixes": "serialize.by_value.class_cache",
+    "protocol.program_settings": "serialize.modules.program_settings",
+    "protocol.reducers": "serialize.reducers.table",
+    "protocol.references": "serialize.references",
+    "protocol.sentinels": "serialize.reducers.sentinels",
+    "protocol.supplies": "serialize.namespace.injected",
+    "protocol.tensors": "serialize.reducers.tensors",
+    "protocol.uploads": "serialize.modules.uploads",
+    "protocol.variables": "serialize.namespace.variables",
+    "protocol.writable": "serialize.writable_arrays",
+    # Since version 3
+    "client.wire.limits": "client.wire.backpressure",
+    "client.results.failed_argument": "client.results.outcomes",
+    "client.interop.node_runs": "client.views.graphs",
+    "serialize.functions.task_copies": "serialize.functions.definitions",
+    "serialize.reducers.memmap": "serialize.reducers.files",
+    "serialize.reducers.open_files": "serialize.reducers.files",
+    # Since version 4
+    "client.results.cached": "client.cache.results",
+    "client.results.saved": "client.saved.reading",
+    "client.views.cache_entries": "client.cache.entries",
+    "client.views.caching": "client.cache.calls",
+    "client.views.executor": "client.executors.executor",
+    "client.views.imap": "client.maps.imap",
+    "client.views.joblib_backend": "client.executors.joblib_backend",
+    "client.views.partition": "client.maps.partition",
+    "client.views.pool": "client.pool.view_pool",
+    "client.views.pool_jobs": "client.pool.jobs",
+    "client.views.reduction": "client.maps.reduction",
+    "client.views.saving": "client.saved.saving",
+    "client.views.seeds": "client.maps.seeds",
+    "pool_forks": "pool.forks",
+    # Since version 5
+    "client.pool": "client.view_pool",
+    "client.pool.jobs": "client.view_pool.jobs",
+    "client.pool.view_pool": "client.view_pool.pool",
+}
+"""Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
+
+A successor may have moved again.
+"""
+
+_PACKAGE = "parallelz"
+
+
+class _OldModule(ModuleType):
+    def __call__(self, *args: object, **kwargs: object) -> object:
+        # Importing `client.remote` replaces the function of that name in its package.
+        return getattr(self, self.__name__.rpartition(".")[2])(*args, **kwargs)
+
+
+class _Importer:
+    """Creates the old modules. It is asked last, when no file was found."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the spec of an old module, or None."""
+        package, _, old = fullname.partition(".")
+        if package != _PACKAGE or old not in MOVED:
+            return None
+        is_package = any(each.startswith(f"{old}.") for each in MOVED)
+        return ModuleSpec(fullname, _Importer(), is_package=is_package)  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Return an empty module."""
+        return _OldModule(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Make the module look up its names."""
+        _add_old_names(module.__name__)
+
+
+def install() -> None:
+    """Make the old paths and names importable."""
+    sys.meta_path.append(_Importer())
+    owners = {old.partition(":")[0] if ":" in old else old.rpartition(".")[0] for old in MOVED}
+    for name in map(_full_name, owners - MOVED.keys()):
+        if name in sys.modules:
+            _add_old_names(name)
+        else:
+            call_after_import(name, partial(_add_old_names, name))
+
+
+def _add_old_names(module_name: str) -> None:
+    namespace = vars(sys.modules[module_name])
+    namespace["__getattr__"] = partial(_look_up, module_name, namespace.get("__getattr__"))
+
+
+def _look_up(module_name: str, own: Callable[[str], object] | None, name: str) -> object:
+    """Return an attribute that a module lacks. `own` is the module's own `__getattr__`."""
+    old = module_name.partition(".")[2]
+    if f"{old}:{name}" in MOVED:
+        module, _, name = MOVED[f"{old}:{name}"].partition(":")
+        return getattr(importlib.import_module(_full_name(module)), name)
+    is_old_module = f"{old}.{name}".removeprefix(".") in MOVED
+    if own is not None:
+        try:
+            return own(name)
+        except AttributeError:
+            if not is_old_module:
+                raise
+    if is_old_module:
+        return importlib.import_module(f"{module_name}.{name}")
+    if old in MOVED and (name == "__all__" or not name.startswith("__")):
+        return getattr(importlib.import_module(_full_name(MOVED[old])), name)
+    raise AttributeError(f"module {module_name!r} has no attribute {name!r}")
+
+
+def _full_name(module: str) -> str:
+    return f"{_PACKAGE}.{module}".removesuffix(".")

@@ -1,0 +1,25 @@
+"""Keeps the failure of a check from failing the user's call."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import TypeVar, TypeVarTuple
+
+from parallelz.system.signals.signal_errors import pass_on_signal_error
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
+
+
+def findings_of(check: Callable[[*Args], Iterable[T]], *args: *Args) -> list[T]:
+    """Return what a check yields, up to its failure if it fails."""
+    found: list[T] = []
+    try:
+        found.extend(check(*args))
+    except Exception as error:  # checks read the user's objects, which may raise anything
+        pass_on_signal_error(error)
+        logger.debug("the check %r has failed", check, exc_info=True)
+    return found

@@ -1,0 +1,65 @@
+"""Owners and modes."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from pathlib import Path
+
+from parallelz.system.files.privacy.access import Access
+
+assert sys.platform != "win32"
+
+
+def user_tag() -> str:
+    """Return what distinguishes this user from others in the names of files."""
+    return str(os.geteuid())
+
+
+def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
+    """Return who may use a file or directory, given its path or descriptor."""
+    status = os.stat(file, follow_symlinks=follows_links)
+    is_ours = status.st_uid == os.geteuid()
+    others = 0o007 if is_ours and _is_group_of_pod(status.st_gid) else 0o077
+    return Access(
+        is_ours=is_ours,
+        is_administrators=status.st_uid == 0,
+        is_open=bool(status.st_mode & others),
+        others_may_write=bool(status.st_mode & others & 0o022),
+        owner=f"uid {status.st_uid}",
+        permissions=f"mode {stat.S_IMODE(status.st_mode):04o}",
+    )
+
+
+def _is_group_of_pod(gid: int) -> bool:
+    """Return whether this process runs in a pod of Kubernetes, and belongs to the group.
+
+    Each start of a pod with an ``fsGroup`` opens all files of its volumes to that group.
+    """
+    return "KUBERNETES_SERVICE_HOST" in os.environ and gid in (os.getegid(), *os.getgroups())
+
+
+def make_directory(path: Path) -> None:
+    """Create a private directory."""
+    path.mkdir(0o700)
+
+
+def close_to_others(directory: Path) -> None:
+    """Make a directory private."""
+    directory.chmod(0o700)
+
+
+def forbid_writing(directory: Path) -> None:
+    """Keep others from changing a directory."""
+    directory.chmod(directory.stat().st_mode & 0o7755)
+
+
+def command_to_close(file: Path) -> str:
+    """Return how a user makes a file private, in backticks."""
+    return f"`chmod 600 {file}`"
+
+
+def command_to_protect(directory: Path) -> str:
+    """Return how a user keeps others from changing anything in a directory, in backticks."""
+    return f"`chmod -R go-w {directory}`"

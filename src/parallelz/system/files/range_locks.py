@@ -1,0 +1,67 @@
+"""Locks of byte ranges in an empty file, by which the processes of a host share out resources.
+
+They end when their process dies or closes the file, and forks do not inherit them. A process
+must not lock or test a range that it holds.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from parallelz.system.files import NO_FOLLOW
+
+if sys.platform == "win32":
+    import msvcrt
+
+    from parallelz.system.files.file_locks import locked
+
+    COMMON_DIR = Path(tempfile.gettempdir())
+    OPEN_FLAGS = os.O_RDWR | NO_FOLLOW
+    _lockf, _UNLOCK = msvcrt.locking, msvcrt.LK_UNLCK
+
+    def try_lock(fd: int, start: int, length: int) -> bool:
+        """Lock a range; return False if another process holds any of it."""
+        with locked(fd):
+            return _apply(msvcrt.LK_NBLCK, fd, start, length)
+
+    def is_free(fd: int, start: int, length: int) -> bool:
+        """Return whether `try_lock` would succeed."""
+        with locked(fd):  # so that nobody meets the lock of this test
+            return _apply(msvcrt.LK_NBLCK, fd, start, length) and unlock(fd, start, length)
+
+else:
+    COMMON_DIR = Path("/tmp")
+    """A place for such files. Not TMPDIR, which differs between the jobs on a host."""
+
+    OPEN_FLAGS = os.O_RDWR | NO_FOLLOW | os.O_NONBLOCK
+    """For a name at which anybody may have put a link or a pipe."""
+
+    _lockf, _UNLOCK = os.lockf, os.F_ULOCK
+
+    def try_lock(fd: int, start: int, length: int) -> bool:
+        """Lock a range; return False if another process holds any of it."""
+        return _apply(os.F_TLOCK, fd, start, length)
+
+    def is_free(fd: int, start: int, length: int) -> bool:
+        """Return whether `try_lock` would succeed."""
+        return _apply(os.F_TEST, fd, start, length)
+
+
+def unlock(fd: int, start: int, length: int) -> bool:
+    """Undo `try_lock`; return whether that has succeeded."""
+    return _apply(_UNLOCK, fd, start, length)
+
+
+def _apply(command: int, fd: int, start: int, length: int) -> bool:
+    os.lseek(fd, start, os.SEEK_SET)
+    try:
+        _lockf(fd, command, length)
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EAGAIN):
+            raise
+        return False
+    return True

@@ -1,0 +1,174 @@
+"""The cores that a process may use, and the threads of numerical libraries."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from parallelz.system.machine.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
+
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "RAYON_NUM_THREADS",
+    "TF_NUM_INTRAOP_THREADS",
+    "OPENCV_FOR_THREADS_NUM",
+)
+"""Numerical libraries read these at import. Most use the first if their own is not set."""
+
+_THREAD_FUNCTIONS = (
+    ("MKL_Get_Max_Threads", "MKL_Set_Num_Threads"),
+    ("omp_get_max_threads", "omp_set_num_threads"),
+    *(
+        (
+            f"{prefix}openblas_get_num_threads{suffix}",
+            f"{prefix}openblas_set_num_threads{suffix}",
+        )
+        for prefix in ("", "scipy_")
+        for suffix in ("", "64_")
+    ),
+)
+
+CORES_VARIABLE = "PARALLELZ_CORES"
+JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "PE_HOSTFILE", "_CONDOR_MACHINE_AD")
+
+
+def cores() -> int:
+    """Return how many cores your code may use, for example as ``-j`` of a program.
+
+    In a task, and in the programs that it starts, that is its flag ``cores``, or else its
+    engine's share of the host. Anywhere else it is what this process may use.
+    """
+    return _number(os.environ.get(CORES_VARIABLE, "")) or usable_core_count()
+
+
+def usable_core_count(cgroup: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
+    """Return how many cores this process may use.
+
+    That is the smallest of its affinity, the quotas of its cgroups, and the cores that its
+    batch job has on this host.
+    """
+    if sys.platform == "linux":
+        counts = [len(os.sched_getaffinity(0)), *_quotas(cgroup, membership)]
+    else:
+        counts = [os.cpu_count() or 1]
+    return max(min(*counts, job_core_count(os.environ) or counts[0]), 1)
+
+
+def affinity() -> list[int]:
+    """Return the cores to which this process is bound; none if the system does not say."""
+    if sys.platform == "linux":
+        return sorted(os.sched_getaffinity(0))
+    return []
+
+
+def _quotas(root: Path, membership: Path) -> Iterator[int]:
+    """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7))."""
+    for directory, is_version_1 in enclosing("cpu", root, membership):
+        names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_version_1 else ("cpu.max",)
+        text = " ".join(text_in(directory / name) for name in names)
+        if found := re.fullmatch(r"(\d+)\s+(\d+)\s*", text):  # not "max" or -1
+            yield math.ceil(int(found[1]) / int(found[2]))
+
+
+def job_memory_bytes(environ: Mapping[str, str]) -> int:
+    """Return the memory that the enclosing Slurm job has on this host; 0 outside one."""
+    core_count = _number(environ.get("SLURM_CPUS_ON_NODE", ""))
+    by_cores = _number(environ.get("SLURM_MEM_PER_CPU", "")) * core_count
+    return (_number(environ.get("SLURM_MEM_PER_NODE", "")) or by_cores) * 2**20
+
+
+def job_name(environ: Mapping[str, str]) -> str:
+    """Return what tells the enclosing batch job from others on this host; "" outside a job."""
+    grid_engine = environ.get("JOB_ID", "") if "NSLOTS" in environ else ""
+    return next(filter(None, map(environ.get, JOB_VARIABLES)), grid_engine)
+
+
+def job_core_count(environ: Mapping[str, str]) -> int:
+    """Return how many cores the enclosing batch job has on this host; 0 outside a job.
+
+    Many sites do not bind jobs to their cores, so the affinity is not reliable.
+    """
+    # These name the hosts of the job with their cores. The first host runs the script.
+    lsf_hosts = environ.get("LSB_MCPU_HOSTS", "")
+    sge_hosts = text_in(Path(environ["PE_HOSTFILE"])) if "PE_HOSTFILE" in environ else ""
+    slot = (
+        text_in(Path(environ["_CONDOR_MACHINE_AD"])) if "_CONDOR_MACHINE_AD" in environ else ""
+    )
+    pbs = environ.get("NCPUS") or environ.get("PBS_NUM_PPN", "")  # the latter is Torque's
+    return (
+        _slurm_core_count(environ)
+        or (_number(pbs) if "PBS_JOBID" in environ else 0)
+        or _number(lsf_hosts or sge_hosts, after=r"\S+\s+")
+        or _number(environ.get("LSB_DJOB_NUMPROC") or environ.get("NSLOTS", ""))
+        or _number(slot, after=r"(?ims).*^cpus = ")
+    )
+
+
+def _slurm_core_count(environ: Mapping[str, str]) -> int:
+    on_node = _number(environ.get("SLURM_CPUS_ON_NODE", ""))
+    per_task = _number(environ.get("SLURM_CPUS_PER_TASK", ""))
+    # If srun has started several tasks on this node, they share its cores.
+    task_count = len(environ.get("SLURM_GTIDS", "").split(","))
+    if on_node:
+        return on_node if task_count == 1 else per_task or max(on_node // task_count, 1)
+    # The shell of salloc only knows the cores of all nodes, such as 72(x2),36.
+    per_node = re.findall(r"(?:^|,)(\d+)", environ.get("SLURM_JOB_CPUS_PER_NODE", ""))
+    return min(map(int, per_node), default=per_task)
+
+
+def _number(text: str, after: str = "") -> int:
+    found = re.match(rf"{after}(\d+)", text.strip(), re.ASCII)
+    return int(found[1]) if found else 0
+
+
+def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables for the threads of numerical libraries; those in `given` win.
+
+    PBS and HTCondor set some of them to the cores of the whole job. That is not the user's
+    choice for each engine, so it does not count.
+    """
+    if "PBS_JOBID" in given or "_CONDOR_MACHINE_AD" in given:
+        whole_job = str(job_core_count(given))
+        given = {name: text for name, text in given.items() if text != whole_job}
+    text = given.get(THREAD_VARIABLES[0], "").partition(",")[0]  # only OpenMP has lists
+    return {name: given.get(name) or text or str(count) for name in THREAD_VARIABLES}
+
+
+def loaded_libraries() -> set[str]:
+    """Return the paths of the shared libraries in this process; only for Linux."""
+    lines = Path("/proc/self/maps").read_text(errors="replace").splitlines()
+    return {line[line.index("/") :] for line in lines if ".so" in line and "/" in line}
+
+
+def limit_loaded_libraries(wanted_count: int, share_count: int) -> None:
+    """Limit the threads of the libraries that have read their variables already.
+
+    Without `wanted_count`, a limit that the user has set stays, if it is lower than the share.
+    """
+    if sys.platform != "linux":  # only forks need this
+        return
+    if not wanted_count and any(map(os.environ.get, THREAD_VARIABLES[:3])):
+        return
+    for path in loaded_libraries():
+        if re.search(r"/lib(\w*openblas|mkl_rt|[gi]?omp)[^/]*$", path):
+            import ctypes  # slow
+
+            with contextlib.suppress(OSError):  # the file was replaced
+                library = ctypes.CDLL(path, os.RTLD_NOLOAD)
+                for getter, setter in _THREAD_FUNCTIONS:
+                    if hasattr(library, setter):
+                        library[setter](wanted_count or min(share_count, library[getter]()))
+    if (torch := sys.modules.get("torch")) is not None:
+        torch.set_num_threads(wanted_count or min(share_count, torch.get_num_threads()))

@@ -1,0 +1,44 @@
+"""Pauses the garbage collector while many objects are created that all stay alive."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+from collections.abc import Iterator
+
+from parallelz.system.processes.forks import disowned_by_forks
+
+
+class GcPause:
+    """Counts the threads that have paused the collector."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def disown(self) -> None:
+        """Enable the collector in a process that another thread has forked meanwhile."""
+        if self.count > 0:
+            gc.enable()
+        self.count = 0
+
+
+pauses = GcPause()
+disowned_by_forks(pauses)
+
+
+@contextlib.contextmanager
+def collection_paused() -> Iterator[None]:
+    """Pause the garbage collector in the block.
+
+    Searching the new objects for cycles again and again would take longer than creating them.
+    """
+    was_enabled = gc.isenabled()
+    try:
+        if was_enabled:  # another thread may be enabling it; do not undo that
+            pauses.count += 1
+            gc.disable()
+        yield
+    finally:
+        if was_enabled:  # first, because an interrupt may follow
+            gc.enable()
+            pauses.count -= 1

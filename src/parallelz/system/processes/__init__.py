@@ -1,0 +1,1 @@
+"""Starts, finds, measures, signals and ends processes."""

@@ -1,0 +1,215 @@
+"""Forks of the user's program: whether they are safe, and how they let go of what is ours."""
+
+from __future__ import annotations
+
+import errno
+import gc
+import os
+import re
+import signal
+import socket
+import sys
+import traceback
+import warnings
+import weakref
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Protocol
+
+from parallelz.system.machine.cores import loaded_libraries
+from parallelz.system.processes.native_threads import has_native_threads, owner_of_threads
+from parallelz.system.processes.process_signals import SIGCHLD
+from parallelz.system.python import internals
+
+FORKS_SAFELY = sys.platform == "linux"
+"""Windows has no forks. On macOS, system libraries such as Metal crash in them."""
+
+_HANGING = {
+    "CUDA": r"/libcuda\.so",
+    "polars": r"/_?polars",
+    "jax": r"/jaxlib/",
+    "TensorFlow": r"/libtensorflow",
+    "DuckDB": r"/_?duckdb",
+    "OpenMP": r"/lib[gi]?omp",
+    "TBB": r"/libtbb",
+}
+"""Libraries whose copy would wait forever for their threads, and the paths of their code."""
+
+
+class Disownable(Protocol):
+    """An object with threads, sockets or pipes that a forked process must not use."""
+
+    def disown(self) -> None:
+        """Forget them. This is called in the forked process."""
+        ...
+
+
+_living: weakref.WeakSet[Disownable] = weakref.WeakSet()
+
+
+def disowned_by_forks(owner: Disownable) -> None:
+    """Call `disown` in every process that is forked from now on."""
+    _living.add(owner)
+
+
+_private: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+def closed_in_workers(file: object) -> None:
+    """Keep a socket or pipe from the workers of pools, because its peer waits for its end."""
+    _private.add(file)
+
+
+def private_descriptors() -> set[int]:
+    """Return the file descriptors of these sockets and pipes."""
+    return {each.fileno() for each in _private if not getattr(each, "closed", False)} - {-1}
+
+
+def _disown_all() -> None:
+    for owner in list(_living):
+        owner.disown()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_disown_all)
+
+
+def fork() -> int:
+    """Fork this process; return the child's pid, and 0 in the child. See `FORKS_SAFELY`."""
+    if sys.platform == "win32":
+        raise _no_forks()
+    return os.fork()
+
+
+def library_with_threads() -> str:
+    """Return a library that would hang in a fork of this process; "" if there is none."""
+    if not has_native_threads():
+        return ""
+    paths = "\n".join(loaded_libraries())
+    loaded = {name: path for name, path in _HANGING.items() if re.search(path, paths)}
+    if not loaded:
+        return ""
+    # The threads may be those of OpenBLAS, which ends them before each fork.
+    wait_for(fork_program(lambda: 0))
+    return owner_of_threads(loaded) if has_native_threads() else ""
+
+
+def fork_program(
+    run: Callable[[], int], kept: Container[int] = (), log: int | None = None
+) -> int:
+    """Call a function in a fork, in a new session, and exit with its value; return the pid.
+
+    The program's signal handlers and exit hooks do not run there.
+
+    Parameters
+    ----------
+    kept
+        The file descriptors that stay open, except those of clients and clusters.
+    log
+        Replaces the standard output and error.
+    """
+    flush_streams()  # or both processes would write what is buffered
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about threads
+        pid = fork()
+    if pid:
+        return pid
+    code = 1
+    try:
+        if sys.platform != "win32":
+            os.setsid()
+        gc.freeze()  # a collection would copy the program's memory, and finalize its objects
+        internals.clear_exit_handlers()
+        signal.set_wakeup_fd(-1)
+        for number in (signal.SIGINT, signal.SIGTERM, SIGCHLD):
+            signal.signal(number, signal.SIG_DFL)
+        if log is not None:
+            os.dup2(log, 1)
+            os.dup2(log, 2)
+            sys.stdout = sys.stderr = open(2, "w", buffering=1, closefd=False)  # noqa: SIM115
+        others = {fd for fd in open_descriptors() if fd not in kept}
+        _blank({0} | others | private_descriptors())
+        code = run()
+    except BaseException:  # noqa: BLE001 - it must not return into the program
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+def call_in_fork(run: Callable[[], object]) -> bool:
+    """Call a function in a fork, whose memory is then freed; return whether it has succeeded.
+
+    If the system refuses another process, this one calls the function.
+    """
+    try:
+        with warnings.catch_warnings(action="ignore"):  # about threads
+            pid = fork()
+    except OSError:
+        run()
+        return True
+    if pid:
+        return wait_for(pid) == 0
+    try:
+        run()
+        os._exit(0)
+    finally:
+        os._exit(1)
+
+
+def wait_for(pid: int) -> int:
+    """Wait for a child process; return its exit code, as `subprocess` does."""
+    try:
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    except ChildProcessError:  # the program ignores SIGCHLD, or has reaped it
+        return 0
+
+
+def send_files(channel: socket.socket, data: bytes, files: Iterable[int]) -> None:
+    """Send a message with open files to a fork."""
+    if sys.platform == "win32":
+        raise _no_forks()
+    socket.send_fds(channel, [data], files)
+
+
+def receive_files(
+    channel: socket.socket, bytes_max: int, count_max: int
+) -> tuple[bytes, list[int]]:
+    """Return a message of `send_files`, and its files."""
+    if sys.platform == "win32":
+        raise _no_forks()
+    return socket.recv_fds(channel, bytes_max, count_max)[:2]
+
+
+def _no_forks() -> OSError:
+    return OSError(errno.ENOSYS, "Windows cannot fork")
+
+
+def reap_until(pid: int) -> int:
+    """As `wait_for`, also as the first process of a container, which gets all orphans."""
+    while True:
+        ended_pid, status = os.waitpid(-1, 0)
+        if ended_pid == pid:
+            return os.waitstatus_to_exitcode(status)
+
+
+def flush_streams() -> None:
+    """Flush the standard output and error, if they are open."""
+    for stream in (sys.stdout, sys.stderr):
+        try:  # noqa: SIM105 - `suppress` is slower, and this runs after each task
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass
+
+
+def open_descriptors() -> set[int]:
+    """Return the file descriptors of this process."""
+    listed = os.listdir("/proc/self/fd")  # with that of the listing, which is closed now
+    return {int(name) for name in listed if os.path.lexists(f"/proc/self/fd/{name}")}
+
+
+def _blank(descriptors: Iterable[int]) -> None:
+    """Close files, but keep their numbers taken, because objects still refer to them."""
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for fd in descriptors:
+        os.dup2(nothing, fd, inheritable=fd <= 2)
+    if nothing > 2:
+        os.close(nothing)

@@ -1,0 +1,125 @@
+"""Follows any process by its pid and its start, so that a reused pid misleads nobody.
+
+Linux does without psutil, which takes a while to import.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import time
+from collections.abc import Mapping
+from typing import Literal
+
+from parallelz.system.processes.process_signals import SIGKILL, send_signal
+
+if sys.platform == "win32":
+    from parallelz.system.processes import windows_processes as windows
+else:
+    import select
+
+    from parallelz.system.calls import open_pidfd
+
+POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
+
+State = Literal["ended", "stopped", "traced", "other"]
+"""A signal has stopped a process, or a debugger traces it; "other" includes unknown."""
+
+_STATES: dict[bytes, State] = {b"Z": "ended", b"X": "ended", b"T": "stopped", b"t": "traced"}
+
+
+def process_started(pid: int) -> str:
+    """Return when a process started, in whatever unit; "" if there is no such process.
+
+    Raises
+    ------
+    OSError
+        If no more files can be opened, so that this cannot be found out.
+    """
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+        if sys.platform == "linux":
+            fields = _stat_fields(pid)
+            return "" if fields[0] in (b"Z", b"X") else fields[19].decode()
+        elif sys.platform == "win32":
+            with windows.Handle(pid) as process:
+                return "" if process.has_ended() else repr(process.started_s())
+        else:
+            import psutil
+
+            with contextlib.suppress(psutil.Error):
+                if (process := psutil.Process(pid)).status() != psutil.STATUS_ZOMBIE:
+                    # `create_time` moves when the clock is set; psutil's own identity does not.
+                    _, started_s = getattr(process, "_ident", (pid, None))
+                    return f"{started_s or process.create_time():.0f}"
+    return ""
+
+
+def _stat_fields(pid: int) -> list[bytes]:
+    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        # The name, in parentheses, may hold anything, so count from its end.
+        return file.read(4096).rpartition(b")")[2].split()
+
+
+def state_of(pid: int) -> State:
+    """Return what keeps a process from running, if anything."""
+    if sys.platform == "linux":
+        try:
+            return _STATES.get(_stat_fields(pid)[0], "other")
+        except (FileNotFoundError, ProcessLookupError):
+            return "ended"
+        except (OSError, IndexError):  # it is hidden, or no more files can be opened
+            return "other"
+    else:
+        import psutil
+
+        states: dict[str, State] = {
+            psutil.STATUS_ZOMBIE: "ended",
+            psutil.STATUS_DEAD: "ended",
+            psutil.STATUS_STOPPED: "stopped",
+            psutil.STATUS_TRACING_STOP: "traced",
+        }
+        try:
+            return states.get(psutil.Process(pid).status(), "other")
+        except psutil.NoSuchProcess:
+            return "ended"
+        except (OSError, psutil.Error):
+            return "other"
+
+
+def is_halted(pid: int) -> bool:
+    """Return whether a signal or a debugger has stopped a process. Only for Linux."""
+    return sys.platform == "linux" and state_of(pid) in ("stopped", "traced")
+
+
+def is_alive(pid: int, started: str) -> bool:
+    """Return whether the process runs that was given `pid` at the time `started`."""
+    try:
+        return bool(started) and process_started(pid) == started
+    except OSError:  # the files of a cluster that runs must not be removed
+        return True
+
+
+def wait_for_end(pid: int, started: str) -> None:
+    """Wait until a process has exited; unlike psutil, not until its parent has noticed."""
+    try:
+        if sys.platform == "win32":
+            with windows.Handle(pid) as process:
+                if is_alive(pid, started):
+                    process.wait()
+        else:
+            poller = select.poll()
+            poller.register(descriptor := open_pidfd(pid), select.POLLIN)
+            poller.poll()
+            os.close(descriptor)
+    except OSError:  # it has just exited, or this system has no pidfds
+        while is_alive(pid, started):
+            time.sleep(POLL_PERIOD_S)
+
+
+def kill_all(started: Mapping[int, str]) -> None:
+    """Kill these processes, given by pid and start, if they still run."""
+    for pid, when in started.items():
+        if is_alive(pid, when):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                send_signal(pid, SIGKILL)

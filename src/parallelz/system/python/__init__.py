@@ -1,0 +1,1 @@
+"""The interpreter and what runs in it: imports, packages, event loops and its exit."""

@@ -1,0 +1,306 @@
+"""The private interfaces of CPython and cloudpickle that parallelz uses.
+
+Any release may change them. So each has a fallback here, or raises `UnsupportedVersion`.
+``tests/system/python/test_internals.py`` checks each, and that no other module uses one. Names
+that Python documents, such as `sys._getframe`, do not count as private. Neither does `_winapi`,
+whose functions are those of Windows.
+
+Every process imports this module, so each function imports what it needs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import SimpleNamespace
+from typing import Any
+
+Private = Any
+"""An object whose private attributes type checkers do not know."""
+
+
+class UnsupportedVersion(RuntimeError):
+    """Python or cloudpickle has changed an interface for which there is no fallback."""
+
+
+def _unsupported(purpose: str, package: str, cause: object) -> UnsupportedVersion:
+    version = sys.version.split()[0] if package == "Python" else _module(package).__version__
+    return UnsupportedVersion(
+        f"parallelz cannot {purpose} with {package} {version} ({cause})."
+        f" Upgrade parallelz, or use an earlier version of {package}"
+    )
+
+
+@contextlib.contextmanager
+def _needed_to(purpose: str, package: str = "Python") -> Iterator[None]:
+    """Explain the errors of a changed interface. The block must run no code of the user."""
+    try:
+        yield
+    except (AttributeError, ImportError, TypeError, ValueError) as error:
+        raise _unsupported(purpose, package, error) from error
+
+
+def _module(name: str) -> Private:
+    return importlib.import_module(name)
+
+
+# -- cloudpickle -----------------------------------------------------------------------
+
+_SEND_CLASSES = ("send the classes of your program", "cloudpickle")
+
+
+def tracker_id_of(kind: type) -> str:
+    """Return the id by which cloudpickle recognises a class in all processes."""
+    with _needed_to(*_SEND_CLASSES):
+        return str(_module("cloudpickle.cloudpickle")._get_or_create_tracker_id(kind))
+
+
+def set_class_attributes(kind: type, attributes: dict[str, object]) -> None:
+    """Give a class the attributes from `attributes_in`."""
+    with _needed_to(*_SEND_CLASSES):
+        set_state = _module("cloudpickle.cloudpickle")._class_setstate
+    set_state(kind, (attributes, {}))
+
+
+def attributes_in(reduction: object) -> dict[str, object]:
+    """Return the attributes in cloudpickle's reduction of a class by value.
+
+    This checks the whole layout, so the caller may take the reduction apart afterwards.
+    """
+    match reduction:
+        case (
+            _,
+            # metaclass, name, bases, namespace, tracker id
+            (type(), str(), tuple(), dict(), str(), None)
+            # of an enumeration: bases, name, qualified name, members, module, tracker id
+            | (tuple(), str(), str(), dict(), _, str(), None),
+            (dict(attributes), _),
+            None,
+            None,
+            _,
+        ):
+            return attributes
+        case _:
+            raise _unsupported(*_SEND_CLASSES, "it pickles classes in an unknown way")
+
+
+# -- signals ---------------------------------------------------------------------------
+
+# The module `signal` wraps these two in enumerations, which makes them ten times slower.
+_plain_signal: Private = sys.modules.get("_signal")
+getsignal: Callable[[int], Any] = getattr(_plain_signal, "getsignal", signal.getsignal)
+set_handler: Callable[[int, Any], Any] = getattr(_plain_signal, "signal", signal.signal)
+
+
+def interrupt_sleep() -> None:
+    """End the main thread's `time.sleep` on Windows, as Ctrl-C does. Fallback: it sleeps on."""
+    ctypes = _module("ctypes")
+    with contextlib.suppress(AttributeError):
+        event_of = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("_PyOS_SigintEvent", ctypes.pythonapi))
+        ctypes.windll.kernel32.SetEvent(ctypes.c_void_p(event_of()))
+
+
+# -- the interpreter -------------------------------------------------------------------
+
+
+def clear_exit_handlers() -> None:
+    """Forget the `atexit` handlers that a fork has inherited."""
+    with _needed_to("fork a process"):
+        _module("atexit")._clear()
+
+
+def run_exit_handlers() -> None:
+    """Run the `atexit` handlers, which report their own errors."""
+    with _needed_to("run the exit handlers of a forked process"):
+        _module("atexit")._run_exitfuncs()
+
+
+def join_threads() -> None:
+    """Wait for threads as Python does at its exit, which first stops idle executors."""
+    with _needed_to("wait for the threads of a worker"):
+        shutdown = _module("threading")._shutdown
+    shutdown()
+
+
+def is_foreign_thread(thread: object) -> bool:
+    """Return whether `threading` has not started a thread. Fallback: judge by its name."""
+    kind = getattr(_module("threading"), "_DummyThread", None)
+    return (
+        isinstance(thread, kind) if kind else getattr(thread, "name", "").startswith("Dummy-")
+    )
+
+
+def is_being_imported(spec: object) -> bool:
+    """Return whether the import of a module with this spec is running. Fallback: False."""
+    return getattr(spec, "_initializing", False)
+
+
+def base_executable() -> str:
+    """Return the interpreter behind a virtual environment. Fallback: the environment's own."""
+    return getattr(sys, "_base_executable", sys.executable)
+
+
+def note_changed_filters() -> None:
+    """Make `warnings` forget its decisions. Fallback: a way that is not safe with threads."""
+    warnings = _module("warnings")
+    if hasattr(warnings, "_filters_mutated"):
+        warnings._filters_mutated()
+    else:
+        with warnings.catch_warnings():
+            pass
+
+
+def slot_names(kind: type) -> list[str]:
+    """Return the slots that pickle reads from objects of a class."""
+    with _needed_to("compare objects"):
+        find = _module("copyreg")._slotnames
+    return list(find(kind))
+
+
+def index_enum_member(member: Private) -> None:
+    """Let an enumeration look up a member by its new value. Fallback: it searches."""
+    with contextlib.suppress(AttributeError, TypeError):  # the latter if it is not hashable
+        type(member)._value2member_map_.setdefault(member._value_, member)
+
+
+def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
+    """Return the random generators of `tempfile`'s objects among these. Fallback: none."""
+    kind = getattr(_module("tempfile"), "_RandomNameSequence", None)
+    return [vars(each).get("_rng") for each in objects if type(each) is kind]
+
+
+# -- os --------------------------------------------------------------------------------
+
+
+def raw_environment() -> Mapping[Any, Any]:
+    """Return `os.environ` in a form that is quick to compare. Fallback: itself."""
+    return getattr(os.environ, "_data", os.environ)
+
+
+# -- subprocess ------------------------------------------------------------------------
+
+
+def call_before_programs(callback: Callable[[Any], object]) -> None:
+    """Call a function with each `Popen` before it starts. Fallback: before `__init__`."""
+    kind = _module("subprocess").Popen
+    name = "_execute_child" if hasattr(kind, "_execute_child") else "__init__"
+    start = getattr(kind, name)
+
+    @functools.wraps(start)
+    def announced(program: object, /, *args: object, **options: object) -> object:
+        callback(program)
+        return start(program, *args, **options)
+
+    setattr(kind, name, announced)
+
+
+def call_after_programs(callback: Callable[[Any], object]) -> None:
+    """Call a function with each `Popen` that gets its status. Fallback: after each `wait`."""
+    kind = _module("subprocess").Popen
+    name = "_handle_exitstatus" if hasattr(kind, "_handle_exitstatus") else "wait"
+    finish = getattr(kind, name)
+
+    @functools.wraps(finish)
+    def reported(program: object, /, *args: object, **options: object) -> object:
+        result = finish(program, *args, **options)
+        callback(program)
+        return result
+
+    setattr(kind, name, reported)
+
+
+# -- multiprocessing -------------------------------------------------------------------
+
+
+def become_worker(alive_fd: int) -> None:
+    """Make this fork a child process for `multiprocessing`; `alive_fd` ends with its parent."""
+    with _needed_to("fork the workers of a Pool"):
+        process, util = _module("multiprocessing.process"), _module("multiprocessing.util")
+        parent = process._ParentProcess(process._current_process.name, os.getppid(), alive_fd)
+        process._current_process = process.BaseProcess(daemon=False)  # it may start processes
+        process._children, process._parent_process = set(), parent
+        util._finalizer_registry.clear()
+        util._run_after_forkers()
+
+
+def number_worker(number: int) -> None:
+    """Store the number of this worker where programs look for it. This cannot fail."""
+    _module("multiprocessing").current_process()._identity = (number,)
+
+
+def finalize_worker() -> None:
+    """Run the finalizers of `multiprocessing`, which flush queues and end child processes."""
+    with _needed_to("finish the workers of a Pool"):
+        finalize = _module("multiprocessing.util")._exit_function
+    finalize()
+
+
+def start_method_of(context: object) -> str | None:
+    """Return the method for which `get_context` has made a context. Fallback: None."""
+    return getattr(context, "_name", None)
+
+
+def has_resource_tracker() -> bool:
+    """Return whether this process is connected to a resource tracker. Fallback: False."""
+    module = sys.modules.get("multiprocessing.resource_tracker")
+    return getattr(getattr(module, "_resource_tracker", None), "_fd", None) is not None
+
+
+def set_tracked(block: Private, *, is_tracked: bool) -> None:
+    """Tell the resource tracker whether to remove a `SharedMemory` when this process exits."""
+    if getattr(block, "_track", True):
+        with _needed_to("attach to a SharedMemory"):
+            tracker = _module("multiprocessing.resource_tracker")
+            (tracker.register if is_tracked else tracker.unregister)(
+                block._name, "shared_memory"
+            )
+
+
+def open_shared_block(name: str) -> int:
+    """Return a descriptor for a `SharedMemory`, without telling the resource tracker."""
+    with _needed_to("attach to a SharedMemory"):
+        return int(_module("_posixshmem").shm_open(f"/{name}", os.O_RDWR))
+
+
+def is_shared_ctype(obj: object) -> bool:
+    """Return whether an object of `ctypes` is a `RawArray` or a `RawValue`.
+
+    It goes by the class of an attribute, because a missed one would be copied silently.
+    """
+    attributes = getattr(obj, "__dict__", {}).values()
+    return any(type(each).__module__ == "multiprocessing.heap" for each in attributes)
+
+
+def place_of_shared_ctype(obj: Private) -> tuple[Private, int]:
+    """Return the arena of a `RawArray` or a `RawValue`, and its offset there."""
+    with _needed_to("share a RawArray"):
+        (arena, start, _), _ = obj._wrapper._state
+    return arena, start
+
+
+def is_only_for_forks(obj: Private) -> bool:
+    """Return whether this is a lock of `multiprocessing` that has no name to open it by."""
+    module = sys.modules.get("multiprocessing.synchronize")
+    with _needed_to("share a lock"):
+        return module is not None and isinstance(obj, module.SemLock) and not obj._semlock.name
+
+
+@contextlib.contextmanager
+def as_if_spawning(duplicate: Callable[[int], object]) -> Iterator[None]:
+    """Let locks and queues be pickled, which they allow only while a process is started.
+
+    On Windows, they call `duplicate` to pass on their handles.
+    """
+    with _needed_to("share a lock or a queue"):
+        context = _module("multiprocessing.context")
+        before = context.get_spawning_popen()
+        context.set_spawning_popen(SimpleNamespace(duplicate_for_child=duplicate))
+    try:
+        yield
+    finally:
+        context.set_spawning_popen(before)

@@ -1,0 +1,124 @@
+"""Defers signal handlers, so that a client handles each message atomically.
+
+Python runs a handler between any two instructions of the main thread, and the handler may
+raise: Ctrl-C does, and so does a timeout set with `signal.alarm`. In the middle of a message,
+that would lose a result, or leave tasks that are awaited but never sent.
+
+Only Python's own table of handlers changes meanwhile, so handlers in C keep working. Blocking
+the signals would not do: another thread would receive them, and Python would run the handler
+here all the same.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+from types import FrameType
+
+from parallelz.system.processes.forks import disowned_by_forks
+from parallelz.system.python.internals import getsignal
+from parallelz.system.signals.signal_actions import Handler, exchange_handler
+from parallelz.system.signals.signal_errors import NUMBERS
+
+
+class SignalDelay:
+    """Delays the handlers that the program has set. It works in the main thread only.
+
+    Attributes
+    ----------
+    harmless
+        Handlers that need no delay.
+    """
+
+    def __init__(self) -> None:
+        self.harmless: list[object] = []
+        self._arrived: list[int] = []
+        self._wake: Callable[[], object] = lambda: None
+        self._is_on = False
+        self._seen: tuple[object, ...] = ()  # all handlers at the last check
+        self._delayed: dict[int, Handler] = {}  # the program's, by number of the signal
+        self._note = self._take_signal  # one object, so that it can be recognized
+
+    @property
+    def is_due(self) -> bool:
+        """Whether this thread must stop waiting, because a handler wants to run."""
+        return bool(self._arrived) and threading.current_thread() is threading.main_thread()
+
+    def hold(self, wake: Callable[[], object] = lambda: None) -> bool:
+        """Start the delay; return whether the caller must call `release`.
+
+        Parameters
+        ----------
+        wake
+            Called when a signal arrives. It should make the main thread stop waiting.
+        """
+        if self._is_on or threading.current_thread() is not threading.main_thread():
+            return False
+        handlers = tuple(map(getsignal, NUMBERS))
+        if handlers != self._seen:
+            self._wrap_handlers(handlers)
+        for number in self._delayed:
+            exchange_handler(number, self._note)
+        # Only now, because until its turn comes, a handler can still raise an exception here.
+        self._wake = wake
+        self._is_on = True
+        return True
+
+    def release(self) -> None:
+        """End the delay and run the handlers that are due. They may raise exceptions."""
+        # First, because a handler that is back in its place can already raise an exception.
+        self._is_on = False
+        self._wake = lambda: None
+        for number, handler in self._delayed.items():
+            if getsignal(number) is self._note:
+                exchange_handler(number, handler)
+        if self._arrived:
+            self._run_handlers()
+
+    def _run_handlers(self) -> None:
+        # Raising the signal again would also reach asyncio and handlers in C a second time.
+        number = self._arrived.pop(0)
+        try:
+            if callable(handler := getsignal(number)):
+                handler(number, sys._getframe())
+        finally:
+            if self._arrived:
+                self._run_handlers()
+
+    def call_whole(self, function: Callable[[], object]) -> None:
+        """Call a quick function without interruption."""
+        is_holding = self.hold()
+        try:
+            function()
+        finally:
+            if is_holding:
+                self.release()
+
+    def disown(self) -> None:
+        """Put the handlers back in a process that another thread has forked meanwhile."""
+        self._arrived.clear()
+        if self._is_on:
+            self.release()
+
+    def _wrap_handlers(self, handlers: tuple[object, ...]) -> None:
+        for number, handler in zip(NUMBERS, handlers, strict=True):
+            if handler is self._note:
+                continue  # an exception kept `release` from replacing it
+            if callable(handler) and handler not in self.harmless:
+                self._delayed[number] = handler
+            else:
+                self._delayed.pop(number, None)
+        self._seen = handlers
+
+    def _take_signal(self, number: int, frame: FrameType | None) -> None:
+        if not self._is_on:
+            self._delayed[number](number, frame)
+            return
+        if number not in self._arrived:
+            self._arrived.append(number)
+        self._wake()
+
+
+signal_delay = SignalDelay()
+disowned_by_forks(signal_delay)

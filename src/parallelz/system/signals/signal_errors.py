@@ -1,0 +1,53 @@
+"""Distinguishes exceptions of signal handlers from those of the interrupted code.
+
+A program may limit the time of a call with `signal.alarm` and a handler that raises an
+exception. Code that wraps exceptions, or falls back after one, must re-raise it.
+"""
+
+from __future__ import annotations
+
+import pickle
+import signal
+
+from parallelz.system.python.internals import getsignal
+
+# Plain numbers, without the enums of the module `signal`, which make it ten times
+# slower. `SIGPROF` is missing, because its handlers only look at the interrupted function.
+NUMBERS = tuple(
+    int(getattr(signal, name))
+    for name in (
+        "SIGINT",
+        "SIGALRM",
+        "SIGTERM",
+        "SIGHUP",
+        "SIGQUIT",
+        "SIGUSR1",
+        "SIGUSR2",
+        "SIGURG",  # by which engines interrupt a task
+        "SIGBREAK",  # the same on Windows
+        "SIGVTALRM",
+        "SIGXCPU",
+    )
+    if hasattr(signal, name)
+)
+
+
+def pass_on_signal_error(error: BaseException) -> None:
+    """Raise an exception again if the handler of a signal has raised it."""
+    handlers = map(getsignal, NUMBERS)
+    codes = {getattr(handler, "__code__", None) for handler in handlers} - {None}
+    trace = error.__traceback__
+    while codes and trace is not None:
+        if trace.tb_frame.f_code in codes:
+            raise error
+        trace = trace.tb_next
+
+
+def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
+    """Pickle an object; return False if that fails, as the user's own code may in any way."""
+    try:
+        pickler.dump(obj)
+    except Exception as error:  # noqa: BLE001 - see above
+        pass_on_signal_error(error)
+        return False
+    return True

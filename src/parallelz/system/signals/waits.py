@@ -1,0 +1,33 @@
+"""Waits that Ctrl-C can end. On Windows, it cannot end those of `threading`."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+
+from parallelz.system.processes.own_signals import WAIT_MAX_S
+
+
+def interruptibly(
+    wait: Callable[[float | None], object], timeout_s: float | None = None
+) -> bool:
+    """Call a function such as `Event.wait` until it returns true; return whether it has."""
+    if math.isinf(WAIT_MAX_S):
+        return bool(wait(timeout_s))
+    until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+    while (left_s := until_s - time.monotonic()) > WAIT_MAX_S:
+        if wait(WAIT_MAX_S):
+            return True
+    return bool(wait(max(left_s, 0.0)))
+
+
+def join(thread: threading.Thread, timeout_s: float | None = None) -> None:
+    """Wait until a thread has ended."""
+
+    def has_ended(wait_s: float | None) -> bool:
+        thread.join(wait_s)
+        return not thread.is_alive()
+
+    interruptibly(has_ended, timeout_s)
