@@ -139,7 +139,8 @@ class NoEnginesRegistered(ParallelzError):
             return str(self.args[0])
         return (
             "This operation requires engines, and none is connected. If engines are still "
-            "starting, wait for them with Client.wait_for_engines(n)."
+            "starting, wait for them with Client.wait_for_engines(n). A cluster with n=0"
+            " starts them only for load-balanced tasks; give it n=1."
         )
 
 

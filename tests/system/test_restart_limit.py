@@ -1,7 +1,10 @@
 """The rule by which a failing process is given up."""
 
+import itertools
+
 import pytest
 
+from parallelz.system.memory.limits import OomCounter
 from parallelz.system.restart_limit import RESTARTS_MAX, RestartLimit
 
 
@@ -24,7 +27,14 @@ def test_refusals_do_not_count_as_restarts():
     assert limit.verdict.startswith("It was restarted 2 times within 10 minutes")
 
 
-def test_a_process_that_is_killed_at_work_is_always_replaced():
+def test_kills_for_memory_count(monkeypatch):
+    monkeypatch.setattr(OomCounter, "read", itertools.count().__next__)
+    limit = RestartLimit(count_max=2)
+    assert [limit.allows_restart(0.0, killed_after_s=30) for _ in "abc"] == [True, True, False]
+
+
+def test_a_process_that_is_killed_at_work_is_always_replaced(monkeypatch):
+    monkeypatch.setattr(OomCounter, "read", lambda _: 0)
     limit = RestartLimit(count_max=2)
     assert all(limit.allows_restart(second, killed_after_s=1.0) for second in range(100))
     at_once = [limit.allows_restart(100.0, killed_after_s=0.1) for _ in range(3)]

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
 from parallelz.core.events import ReleaseEngine
+from parallelz.core.hosts import options_of
 from parallelz.core.locality import SIBLINGS_COUNT_MAX
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import RANK_MAX, Engine, Lane
@@ -173,7 +174,8 @@ class Dispatcher:
             if task.unresolved or not self._roster.has_room_for(engine, task):
                 return
             engine.direct.remove(task)
-            engine.may_be_needed = True
+            # An actor keeps its engine only while it is open.
+            engine.may_be_needed |= not (engine.actor_count or options_of(task).creates_actor)
             self._board.place(task, engine)
         if engine.is_draining and not (engine.placed or engine.is_dismissed):
             self._board.actions.append(ReleaseEngine(engine.id))

@@ -23,7 +23,6 @@ DIRECTORY, VARIABLES = "directory", "variables"
 
 _OF_CLIENT = frozenset(["IPYTHONDIR"])  # where it keeps profiles, saved maps and the cache
 _SETTING_VARIABLES = frozenset(["putenv", "unsetenv", "load_dotenv"])
-_CHANGING_MAPPINGS = frozenset(["update", "setdefault", "pop"])
 
 
 def _code_of(function: object) -> list[object]:
@@ -42,7 +41,7 @@ def parts_set_by(function: object) -> set[str]:
     names = {k.__name__ for k in code if isinstance(k, FunctionType | BuiltinFunctionType)}
     parts = parts_set_with(names)
     for facts in (facts_of(each.__code__) for each in _functions_of(function)):
-        is_writing = facts.stores_items or not facts.words.isdisjoint(_CHANGING_MAPPINGS)
+        is_writing = "environ" in facts.changed | facts.changed_attributes
         parts |= parts_set_with({*facts.words} - (set() if is_writing else {"environ"}))
     return parts
 

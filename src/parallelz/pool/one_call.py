@@ -137,7 +137,9 @@ def map(  # type: ignore[misc]
     """
     _check(f, sequences, n, chunksize, flags)
     check_lengths(sequences, strict=strict)
-    check_keywords(f, len(sequences), flags)
+    check_keywords(
+        f, len(sequences), {**flags, "n": n, "chunksize": chunksize, "strict": strict}
+    )
     items = _read(f, sequences, is_strict=bool(strict))
     if not (count := len(items[0])):
         return []

@@ -439,6 +439,7 @@ class LiveOutput(Message, frozen=True):
     engine_id: EngineId = EngineId(-1)
     changing: tuple[str, str] = ("", "")  # last lines of both that may still be overwritten
     displays_start: int = 0  # `displays` replace all from this index on
+    records: list[dict[str, Any]] = []  # as in `Outputs`
 
 
 class CommMessage(MessagePart, frozen=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from parallelz.system.memory.limits import OomCounter
+
 RESTARTS_MAX = 10
 WINDOW_S = 600.0
 KILLED_LIFE_MIN_S = 0.5
@@ -14,12 +16,15 @@ class RestartLimit:
 
     It does not matter how long a process lived before it failed, because a hopeless one may
     fail late, for example when it has read a large history. Rare failures never add up. A kill
-    says nothing about the next process, so it counts only if it came at once.
+    says nothing about the next process, so it counts only if it came at once, or if the kernel
+    has killed any process for lack of memory since the last one.
     """
 
     def __init__(self, count_max: int = RESTARTS_MAX) -> None:
         self._count_max = count_max
         self._restarts_s: deque[float] = deque(maxlen=count_max)
+        self._oom_counter = OomCounter()
+        self._oom_count = self._oom_counter.read()
 
     def allows_restart(self, now_s: float, killed_after_s: float = 0.0) -> bool:
         """Return whether a process that has just ended may start again; if so, count that.
@@ -27,7 +32,9 @@ class RestartLimit:
         `killed_after_s` is how long it had lived, if it was killed.
         """
         if killed_after_s >= KILLED_LIFE_MIN_S:
-            return True
+            before, self._oom_count = self._oom_count, self._oom_counter.read()
+            if self._oom_count == before:
+                return True
         is_full = len(self._restarts_s) == self._count_max
         if is_full and now_s - self._restarts_s[0] < WINDOW_S:
             return False

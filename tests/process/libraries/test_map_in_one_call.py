@@ -140,3 +140,8 @@ def test_a_script_shows_one_typo_once(tmp_path):
     assert done.returncode == 1
     assert done.stderr.count("'reslt' is not defined") == 1
     assert len(done.stderr.splitlines()) < 18, done.stderr
+
+
+def test_it_warns_if_the_function_has_a_parameter_n():
+    with pytest.warns(parallelz.UsageWarning, match=r"partial\(f, n="):
+        parallelz.map(lambda seed, n=100: n, [], n=1000)

@@ -1,6 +1,7 @@
 """A call that you wait for shows its output, its first failure, and why it stands still."""
 
 import io
+import logging
 import sys
 import time
 import warnings
@@ -50,6 +51,21 @@ def test_a_line_appears_whole_and_once_while_its_task_runs(lv, gate, monkeypatch
     lv.map_sync(work, [gate], progress=has_bar)
     lines = [line.partition("] ")[2] for line in shown.getvalue().splitlines()]
     assert lines == ["first line", "second line"]
+
+
+def test_log_records_appear_once_while_their_task_runs(lv, gate):
+    def work(path):
+        logging.getLogger("solver").warning("begun")
+        wait_at(path)
+        logging.getLogger("solver").warning("done")
+
+    logger, handler = logging.getLogger("solver"), logging.StreamHandler(Reader("begun", gate))
+    logger.addHandler(handler)
+    try:
+        lv.apply_sync(work, gate)
+    finally:
+        logger.removeHandler(handler)
+    assert handler.stream.getvalue() == "begun\ndone\n"
 
 
 def test_the_first_failure_appears_while_others_run(lv, gate, monkeypatch):

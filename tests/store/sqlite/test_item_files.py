@@ -229,6 +229,16 @@ def test_items_in_the_journal_of_a_killed_recorder_are_found(path, recorder):
         assert kept(after) == [0, 1, 2]
 
 
+def test_a_database_that_was_moved_away_does_not_lose_its_files(path, recorder):
+    run_tasks(recorder, [0])
+    recorder.close()
+    path.rename(path.with_name("archive"))
+    with opened(path, Run("later", "cluster")) as after:
+        assert values(after, "data") == []
+    (file,) = path.parent.glob("db.former-*-items-*")
+    assert item(0) in file.read_bytes()
+
+
 def test_a_damaged_database_is_moved_aside_with_its_files(path, recorder):
     run_tasks(recorder, [0])
     recorder.close()

@@ -70,6 +70,7 @@ class Inbox:
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
         self._loss = ""
         self._warnings: set[str] = set()
+        self._logged: dict[str, set[tuple[int, object]]] = {}  # see `_log`
         self._ledger = ledger
         self.held = HeldResults(ledger)
         self._definitions = definitions
@@ -91,11 +92,14 @@ class Inbox:
                     self._warn_of_directory(message, message.outputs.directory)
                 if message.outputs is not None and message.outputs.warning:
                     self._warn_once(message.outputs.warning)
-                if message.outputs and message.outputs.records and self._is_new(message):
-                    with footer.hidden():
-                        log_relay.handle(message.outputs.records)
+                if message.outputs and message.outputs.records:
+                    self._log(message, message.outputs.records)
+                if self._logged:
+                    self._logged.pop(message.task_id, None)
                 self._ledger.end(message, buffers and self.held.buffers_of(message, buffers))
             case LiveOutput():
+                if message.records:
+                    self._log(message, message.records)
                 self._ledger.show(message)
             case WidgetsChanged():
                 self._views.take(message)
@@ -181,9 +185,20 @@ class Inbox:
                 topic=failures.partition("\n")[0],
             )
 
-    def _is_new(self, ended: TaskEnded) -> bool:
-        found = self._ledger.find(ended.task_id)
-        return found is not None and found[0].is_pending(found[1])
+    def _log(self, message: TaskEnded | LiveOutput, records: list[log_relay.Record]) -> None:
+        """Pass on the new log records of a pending task. Its end repeats the earlier ones."""
+        found = self._ledger.find(message.task_id)
+        if found is None or not found[0].is_pending(found[1]):
+            return
+        by_key = {
+            (message.engine_id, each.get(log_relay.NUMBER, n)): each
+            for n, each in enumerate(records)
+        }
+        logged = self._logged.setdefault(message.task_id, set())
+        new = [record for key, record in by_key.items() if key not in logged]
+        logged.update(by_key)
+        with footer.hidden():
+            log_relay.handle(new)
 
     def _warn_of_directory(self, ended: TaskEnded, directory: str) -> None:
         """Warn once that a balanced task has left its engine in another directory."""

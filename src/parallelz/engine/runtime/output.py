@@ -313,7 +313,7 @@ class TaskOutput:
         self._displays_cut = 0
         self._published: list[Published] = []
         self._published_bytes = 0
-        self._published_shown = 0
+        self._published_shown = self._records_shown = 0
         self._facts: dict[str, Any] = {}
 
     def _forget_displays(self) -> None:
@@ -398,6 +398,7 @@ class TaskOutput:
             else:
                 records.append(record)
                 self.add_facts(records=records)
+                self._note_news()
 
     def add_facts(self, **facts: object) -> None:
         """Set fields of `Outputs` that the engine has observed."""
@@ -521,6 +522,8 @@ class TaskOutput:
             data = self._published[self._published_shown :]
             self._displays_shown = len(self.displays)
             self._published_shown = len(self._published)
+            records = self._facts.get("records", [])[self._records_shown :]
+            self._records_shown += len(records)
             stdout, stderr = self.stdout, self.stderr
             live = LiveOutput(
                 task.task_id,
@@ -535,6 +538,7 @@ class TaskOutput:
                     sendable_text(stderr.changing.text),
                 ),
                 displays_start=displays_start,
+                records=records,
             )
             if stdout.changing.has_more or stderr.changing.has_more:
                 self._note_news()

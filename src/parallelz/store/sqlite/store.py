@@ -211,15 +211,14 @@ class SqliteStore(Store):
 
     def _damaged(self, text: str) -> StoreError:
         """Move the damaged file aside; return the error to raise."""
-        aside = _unused(self._path, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        aside = _unused(self._path, "damaged")
         if not files.MOVES_OPEN_FILES:
             self._disconnect()
         try:
             for suffix in ("", "-wal", "-shm", "-journal"):
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(f"{self._path}{suffix}", f"{aside}{suffix}")
-            for number, file in files_of(self._path).items():
-                files.rename(file, Path(f"{aside}-items-{number}"))
+            self._move_item_files(aside)
         except OSError as error:
             return StoreError(
                 f"{text}; move the file away, because this process cannot: {error}"
@@ -230,6 +229,10 @@ class SqliteStore(Store):
         return DamageError(
             f"{text}; the file was moved to {aside}, and recording continues in a new one"
         )
+
+    def _move_item_files(self, aside: Path) -> None:
+        for number, file in files_of(self._path).items():
+            files.rename(file, Path(f"{aside}-items-{number}"))
 
     @contextlib.contextmanager
     def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
@@ -251,6 +254,11 @@ class SqliteStore(Store):
 
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`. All runs in a file belong to one cluster."""
+        with self._tables() as tables:
+            if files_of(self._path) and not tables.number("SELECT count(*) FROM runs"):
+                # Their database was moved away, perhaps into an archive.
+                self._move_item_files(aside := _unused(self._path, "former"))
+                logger.warning("! the items of an earlier database are now %s-items-*", aside)
         self._remove_unused_files()  # what a killed recorder has left
         return super().begin_run(run, now_s)
 
@@ -457,13 +465,13 @@ def _place_of(path: Path) -> tuple[int, int]:
     return status.st_dev, status.st_ino
 
 
-def _unused(path: Path, stamp: str) -> Path:
-    """Return an unused name for a damaged file."""
-    name = f"{path.name}.damaged-{stamp}"
+def _unused(path: Path, kind: str) -> Path:
+    """Return an unused name for a database that is moved aside."""
+    name = first = f"{path.name}.{kind}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     count = 1
     while path.with_name(name).exists():
         count += 1
-        name = f"{path.name}.damaged-{stamp}-{count}"
+        name = f"{first}-{count}"
     return path.with_name(name)
 
 

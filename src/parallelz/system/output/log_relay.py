@@ -7,6 +7,7 @@ bring to engines. Engines then return the records of those loggers with the outp
 from __future__ import annotations
 
 import functools
+import itertools
 import logging
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -23,6 +24,11 @@ sinks: list[Callable[[Record], object]] = []
 
 _CONSOLE = "<console>"
 _RELAYED = "_parallelz_relayed"
+NUMBER = "<number>"
+"""The key of the number that its engine has given a record."""
+
+_numbers = itertools.count()
+
 _PLAIN = (str, float, bool, type(None))
 _FORWARDERS = {"QueueHandler", "SocketHandler"}  # with these, tasks relay their own records
 
@@ -82,6 +88,7 @@ def handle(records: Iterable[Record]) -> None:
     """Pass the records of a task to the handlers of this program."""
     for record in map(logging.makeLogRecord, records):
         logger, written = logging.getLogger(record.name), vars(record).pop("<files>", ())
+        vars(record).pop(NUMBER, None)
         try:
             if not logger.isEnabledFor(record.levelno):
                 continue
@@ -110,7 +117,7 @@ class _Relay(logging.Handler):
             fields = {name: _plain(value) for name, value in vars(record).items()}
             fields |= {"msg": fields["message"], "args": None, "exc_info": None}
             vars(record)[_RELAYED] = True
-            sinks[0](fields | {"<files>": [*map(_plain, files)]})
+            sinks[0](fields | {"<files>": [*map(_plain, files)], NUMBER: next(_numbers)})
         except Exception:  # noqa: BLE001 - as in all handlers
             self.handleError(record)
 
@@ -129,8 +136,8 @@ _basic_config = logging.basicConfig
 
 @functools.wraps(_basic_config)
 def _configure(**options: Any) -> None:  # noqa: ANN401 - those of `basicConfig`
-    # It does nothing if there is any handler, but a task may want a log file of its own.
-    if logging.root.handlers != [_relay] or not options.keys() & {"filename", "handlers"}:
+    # It does nothing if there is any handler, but a task may want its own level or file.
+    if logging.root.handlers != [_relay] or not options:
         return _basic_config(**options)
     options["force"] = True
     _basic_config(**options)

@@ -34,7 +34,7 @@ def test_equal_text_appears_once(capsys: pytest.CaptureFixture[str]) -> None:
     tasks = _ended(*[Outputs(stderr="did not converge\n")] * 3)
     echo_outputs([tasks], has_headings=True)
     assert capsys.readouterr().err == (
-        "[stderr:0] did not converge\n(The output of 2 more tasks was the same.)\n"
+        "[stderr:0] did not converge\n(Repeated output of 2 more tasks is not shown.)\n"
     )
 
 

@@ -137,7 +137,7 @@ class OutputEcho:
         """Report how much was omitted, and reset for the next call."""
         if self._equal:
             tasks = counted(len(self._equal), "more task")
-            write_safely("stderr", f"(The output of {tasks} was the same.)\n")
+            write_safely("stderr", f"(Repeated output of {tasks} is not shown.)\n")
         if self._cut:
             tasks = counted(len(self._cut) + self._more_cut_count, "task")
             remedy = self._remedy(*next(iter(self._cut.items())))
