@@ -77,7 +77,7 @@ class Inbox:
         self._registration = registration  # keeps other threads from submitting
         self._views = WidgetViews(lambda message: self.pump.put_control(message))
 
-    def handle(  # noqa: C901, PLR0912 - one arm for each kind of message, and nothing else
+    def handle(  # noqa: C901, PLR0912, PLR0915 - one arm for each kind of message
         self,
         message: ToClient,
         buffers: Sequence[Buffer],
