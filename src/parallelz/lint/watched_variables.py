@@ -6,13 +6,13 @@ A map sends its function once, so its tasks cannot follow such a change.
 from __future__ import annotations
 
 import gc
-import zlib
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any
 
+from parallelz.serialize.by_value.checksums import digest_of_bytes
 from parallelz.serialize.by_value.walk import attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
@@ -131,9 +131,9 @@ def _contents(value: object, words: frozenset[str]) -> list[object]:
                 state if state.nbytes <= bytes_left else state.flat[:: state.size // 1000 | 1]
             )
             bytes_left -= data.nbytes
-            found.append((state.shape, zlib.crc32(data.tobytes("A"))))
+            found.append((state.shape, digest_of_bytes(data.tobytes("A"))))
         elif type(state) in (bytearray, memoryview):
-            found.append(zlib.crc32(bytes(state)))
+            found.append(digest_of_bytes(bytes(state)))
         else:
             named = sorted(filter(obj.__contains__, words)) if isinstance(obj, dict) else ()
             parts = [dict.get(obj, name) for name in named] or parts_of(state)

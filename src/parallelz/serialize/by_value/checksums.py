@@ -1,16 +1,21 @@
-"""Computes checksums of any objects, which are comparable in a process and its forks."""
+"""Tells whether a value equals an earlier state of it, or a fork's, by the digest of a pickle.
+
+Such a digest is only comparable within a process and its forks. `fingerprints.values` has those
+that are equal in another run, and `snapshot` notices changes without reading a value's bytes.
+"""
 
 from __future__ import annotations
 
 import gc
+import hashlib
 import math
 import pickle
-import zlib
 from collections.abc import Callable
 from functools import partial
 from types import ModuleType
 from typing import Any, NamedTuple
 
+from parallelz.ids import Digest
 from parallelz.serialize.by_value.contents import (
     CODE,
     Contents,
@@ -23,6 +28,9 @@ from parallelz.serialize.reducers.shared import Descriptor, is_handle, is_reseed
 from parallelz.serialize.reducers.table import reducers
 from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
 
+UNREAD = Digest(b"")
+"""Stands for the digest of a value that was not read, or that is too deep for pickle."""
+
 _PART_BYTES_MAX = 256
 """If the average part of a value is larger, it takes longer than its entry in pickle's memo."""
 
@@ -30,7 +38,7 @@ _PART_BYTES_MAX = 256
 class Reading(NamedTuple):
     """The state of an object, and the members and the by-value code in it."""
 
-    checksum: int
+    checksum: Digest
     members: Members
     code: list[object]
 
@@ -38,46 +46,64 @@ class Reading(NamedTuple):
 def read(value: object, contents_of: Callable[[object], Contents] = Contents) -> Reading:
     """Read any object. Code, and whatever cannot be copied, counts by its identity."""
     contents = contents_of(value)
-    checksum, pickler = checksum_of(contents)
+    digest, pickler = digest_of_contents(contents)
     members = members_in(objects_read_by(pickler)) if contents.opaque else contents.members
-    return Reading(checksum, members, pickler.code)
+    return Reading(digest, members, pickler.code)
 
 
-def checksum_of(contents: Contents) -> tuple[int, _Pickler]:
-    """Return the checksum of a value, and the pickler that has read it."""
+def digest_of_contents(contents: Contents) -> tuple[Digest, _Pickler]:
+    """Return the digest of a value, and the pickler that has read it."""
     if contents.is_tree:
         # Without a memo, pickle is up to ten times as fast, unless long strings are repeated.
-        pickler = _Pickler(checksum := _Checksum())
+        pickler = _Pickler(hasher := Hasher())
         pickler.dump([*contents.code, *sorted(contents.classes, key=id)])
-        pickler.fast, checksum.bytes_left = True, (contents.part_count + 1) * _PART_BYTES_MAX
+        pickler.fast, hasher.bytes_left = True, (contents.part_count + 1) * _PART_BYTES_MAX
         if has_dumped(pickler, contents.value):
-            return checksum.value, pickler
-    pickler = _Pickler(checksum := _Checksum())
+            return hasher.digest(), pickler
+    pickler = _Pickler(hasher := Hasher())
     is_read = has_dumped(pickler, contents.value)  # not after a RecursionError, for example
-    return checksum.value if is_read else 0, pickler
+    return hasher.digest() if is_read else UNREAD, pickler
 
 
-class _Checksum:
-    """A file that only computes a checksum. Buffers do not count for `bytes_left`."""
+def digest_of_bytes(data: bytes) -> Digest:
+    """Return the digest of a state that consists of bytes already."""
+    hasher = Hasher()
+    hasher.write(data)
+    return hasher.digest()
 
-    value = 0
-    bytes_left = math.inf
+
+class Hasher:
+    """A file for a pickler that keeps only a digest. Buffers do not count for `bytes_left`."""
+
+    def __init__(self) -> None:
+        # The fastest in hashlib, and many processors have instructions for it. Its known
+        # collisions must be constructed, and the data is the program's own.
+        self._hash = hashlib.sha1(usedforsecurity=False)
+        self.bytes_left = math.inf
 
     def write(self, data: bytes) -> None:
+        """Add a piece of the pickle; raise OverflowError if that exceeds `bytes_left`."""
         self.bytes_left -= len(data)
         if self.bytes_left < 0:
             raise OverflowError
-        self.value = zlib.crc32(data, self.value)
+        self._hash.update(data)
 
     def add_buffer(self, buffer: pickle.PickleBuffer) -> None:
-        self.value = zlib.crc32(buffer.raw(), self.value)
+        """Add a buffer with its length, which the pickle lacks."""
+        data = buffer.raw()
+        self._hash.update(data.nbytes.to_bytes(8))
+        self._hash.update(data)
+
+    def digest(self) -> Digest:
+        """Return the digest of everything so far."""
+        return Digest(self._hash.digest())
 
 
 class _Pickler(pickle.Pickler):
-    """Pickles any object for its checksum, and lists the by-value `code` in it."""
+    """Pickles any object for its digest, and lists the by-value `code` in it."""
 
-    def __init__(self, checksum: _Checksum) -> None:
-        super().__init__(checksum, 5, buffer_callback=checksum.add_buffer)
+    def __init__(self, hasher: Hasher) -> None:
+        super().__init__(hasher, 5, buffer_callback=hasher.add_buffer)
         self.code: list[object] = []
         self._table = reducers(is_bare=True)
         self._are_plain: dict[type, bool] = {}

@@ -5,7 +5,7 @@ copied, such as locks and open files. A fork has each at the same address, so it
 
 The program may change an object after the fork, and then the change must travel. To notice
 that without reading all data in advance, one more fork, the *witness*, does nothing but keep
-the objects as they were. It computes the checksums of those that tasks turn out to need.
+the objects as they were. It computes the digests of those that tasks turn out to need.
 
 Reading an object changes its reference count, so the system copies its page of memory. The
 witness therefore reads in a short-lived fork of its own, and before the program does.
@@ -29,8 +29,15 @@ from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
 
+from parallelz.ids import Digest
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.by_value.checksums import Reading, checksum_of, read
+from parallelz.serialize.by_value.checksums import (
+    UNREAD,
+    Reading,
+    digest_of_bytes,
+    digest_of_contents,
+    read,
+)
 from parallelz.serialize.by_value.contents import (
     CODE,
     Contents,
@@ -62,7 +69,7 @@ from parallelz.system.processes.forks import (
 from parallelz.system.processes.process_groups import signal_group
 from parallelz.system.processes.process_signals import SIGKILL, send_signal
 
-Checksums = dict[str, int]
+Digests = dict[str, Digest]
 """By the names of an object's attributes; "" stands for everything else."""
 
 
@@ -145,7 +152,7 @@ class Heritage:
         for each in (*values, *(k for kind in self._classes for k in vars(kind).values())):
             if type(each) in SENTINELS:  # so that forks recognize it in arguments
                 name_of(each)
-        self._before: dict[int, Checksums | None] = {}
+        self._before: dict[int, Digests | None] = {}
         self._lock = threading.Lock()
         self.is_fork = False
         if not is_for_one_call:
@@ -215,7 +222,7 @@ class Heritage:
         return self._reseeded or set()
 
     def ask_witness(self, objects: Iterable[object]) -> None:
-        """Get the checksums that objects had at the fork, unless they are known."""
+        """Get the digests that objects had at the fork, unless they are known."""
         self._reseeded_ids()  # which the witness sends first
         with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
             if keys := set(map(id, objects)).difference(self._before):
@@ -223,8 +230,8 @@ class Heritage:
             while keys.difference(self._before):  # an interrupt may have left another answer
                 self._before.update(self._line.recv())
 
-    def changes_of(self, obj: object, now: Checksums) -> set[str]:
-        """Return the parts of an object whose checksums were different at the fork."""
+    def changes_of(self, obj: object, now: Digests) -> set[str]:
+        """Return the parts of an object whose digests were different at the fork."""
         if self.is_for_one_call:
             return set()
         self.ask_witness([obj])
@@ -246,7 +253,7 @@ class Heritage:
         found = {}
         for key in keys:
             parts = _parts_of(self._objects[key]()).items()
-            found[key] = {name: checksum_of(Contents(part))[0] for name, part in parts}
+            found[key] = {name: digest_of_contents(Contents(part))[0] for name, part in parts}
         line.send(found)
 
 
@@ -261,14 +268,14 @@ def _of_kinds(objects: list[object], kinds: tuple[type, ...]) -> list[object]:
     return [each for each in found if by_name(each) is None]
 
 
-def _state_of(generator: Any) -> int:  # noqa: ANN401 - of any library, or None if it is gone
-    """Return a hash of the state of a generator, without running the code of a subclass."""
+def _state_of(generator: Any) -> Digest:  # noqa: ANN401 - any generator, or None if it is gone
+    """Return a digest of the state of a generator, without running the code of a subclass."""
     if issubclass(type(generator), random.Random):
-        return hash(random.Random.getstate(generator))
+        return digest_of_bytes(pickle.dumps(random.Random.getstate(generator)))
     try:
-        return hash(pickle.dumps(generator.state))
+        return digest_of_bytes(pickle.dumps(generator.state))
     except (AttributeError, NotImplementedError):
-        return 0
+        return UNREAD
 
 
 def _ids_in(names: Mapping[str, object]) -> dict[str, int]:
@@ -300,7 +307,7 @@ class Inherited:
     members
         Its members.
     changed
-        The checksums and values of the attributes that the program has set; (): deleted.
+        The digests and values of the attributes that the program has set; (): deleted.
     """
 
     def __init__(self, heritage: Heritage, obj: object) -> None:
@@ -384,7 +391,7 @@ class Comparison:
     def _read(self, value: object) -> Reading:
         contents = self.contents.of(value)
         if self.heritage.is_for_one_call and not contents.opaque:
-            return Reading(0, contents.members, contents.code)
+            return Reading(UNREAD, contents.members, contents.code)
         return read(value, self.contents.of)
 
     def _reads_changes(self, code: object) -> bool:
