@@ -35,8 +35,9 @@ from typing import Any, ForwardRef, NamedTuple, Protocol
 
 import cloudpickle
 
-from parallelz.ids import Digest, digest_of
+from parallelz.ids import Digest
 from parallelz.serialize.by_value import inherited
+from parallelz.serialize.by_value.checksums import Hasher
 from parallelz.serialize.by_value.class_states import with_version
 from parallelz.serialize.by_value.contents import CODE
 from parallelz.serialize.by_value.type_forms import KINDS, completed, reduce_type_form
@@ -527,8 +528,8 @@ class _StateProbe(ByValuePickler):
 
     _isolates_annotations = False
 
-    def __init__(self, scale: SizeCounter) -> None:
-        super().__init__(scale, scale.add_buffer, reduce_class=lambda kind: (id, (id(kind),)))  # type: ignore[arg-type]
+    def __init__(self, hasher: Hasher) -> None:
+        super().__init__(hasher, hasher.add_buffer, reduce_class=lambda kind: (id, (id(kind),)))  # type: ignore[arg-type]
         self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
@@ -543,9 +544,9 @@ class _StateProbe(ByValuePickler):
 
 def digest_of_state(state: object) -> Digest:
     """Return a digest of functions, or of a class's state as cloudpickle has found it."""
-    scale = SizeCounter(keeps=True)
-    has_dumped(_StateProbe(scale), state)
-    return scale.digest()
+    hasher = Hasher()
+    has_dumped(_StateProbe(hasher), state)
+    return hasher.digest()
 
 
 def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
@@ -684,7 +685,7 @@ class TooLarge(Exception):
 
 
 class SizeCounter:
-    """A file that only measures what is written to it, and computes its digest.
+    """A file that only measures what is written to it.
 
     Attributes
     ----------
@@ -706,10 +707,6 @@ class SizeCounter:
         """Count the bytes of a buffer; raise an error if there are too many."""
         self._add(buffer.raw())
 
-    def digest(self) -> Digest:
-        """Return the digest of everything, if it was kept."""
-        return digest_of(self.written)
-
     def _add(self, data: memoryview) -> None:
         self._left -= data.nbytes
         if self._left < 0:
@@ -729,7 +726,7 @@ class DataPickler(ByValuePickler):
 
     def __init__(
         self,
-        file: io.BytesIO | SizeCounter,
+        file: io.BytesIO | SizeCounter | Hasher,
         buffer_callback: Callable[[pickle.PickleBuffer], object],
         *,
         is_bare: bool = False,

@@ -21,7 +21,8 @@ from typing import Any
 from parallelz.ids import Digest
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import Survey
-from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
+from parallelz.serialize.by_value.checksums import Hasher
+from parallelz.serialize.by_value.pickler import DataPickler
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import JOINT, Call, Payload
@@ -108,5 +109,7 @@ def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list
 
 
 def _digest_of(members: list[object]) -> Digest | None:
-    scale = SizeCounter(keeps=True)
-    return scale.digest() if has_dumped(DataPickler(scale, scale.add_buffer), members) else None
+    """Return a digest that is equal for two copies, although each has its own functions."""
+    hasher = Hasher()
+    is_read = has_dumped(DataPickler(hasher, hasher.add_buffer), members)
+    return hasher.digest() if is_read else None
