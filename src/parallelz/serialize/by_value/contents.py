@@ -205,11 +205,14 @@ def _by_class(level: list[list[object]], skipped: frozenset[type]) -> dict[type,
         if not (kinds := present - skipped):
             continue
         if kinds != present:
-            wanted = [*compress(objects, map(kinds.__contains__, map(type, objects)))]
+            are_wanted = map(kinds.__contains__, map(type, objects))
+            wanted = [*compress(objects, are_wanted)]
         if len(kinds) == 1:
             found[kinds.pop()] += wanted
         else:
-            deque(map(list.append, map(found.__getitem__, map(type, wanted)), wanted), 0)
+            list_for_each = map(found.__getitem__, map(type, wanted))
+            appends = map(list.append, list_for_each, wanted)
+            deque(appends, maxlen=0)  # runs them without a loop in Python
     return found
 
 

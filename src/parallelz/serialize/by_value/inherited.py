@@ -4,13 +4,13 @@ A `Heritage` lists these objects: functions and classes, global values, and what
 copied, such as locks and open files. A fork has each at the same address, so its `id` names it.
 
 The program may change an object after the fork, and then the change must travel. To notice
-that without reading all data in advance, one more fork, the *witness*, does nothing but keep
-the objects as they were. It computes the digests of those that tasks turn out to need.
+that without reading all data in advance, one more fork, the *reference fork*, does nothing but
+keep the objects as they were. It computes the digests of those that tasks turn out to need.
 
 Reading an object changes its reference count, so the system copies its page of memory. The
-witness therefore reads in a short-lived fork of its own, and before the program does.
+reference fork therefore reads in a short-lived fork of its own, and before the program does.
 
-Forks that serve a single call have no witness, because nothing changes before that call.
+Forks that serve a single call need no reference fork, because nothing changes before that call.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Heritage:
         )
         generators = [] if is_for_one_call else _of_kinds(others, generator_kinds)
         self._generator_states = {id(each): _state_of(each) for each in generators}
-        self._reseeded: set[int] | None = None  # None: the witness has yet to name them
+        self._reseeded: set[int] | None = None  # None until the reference fork names them
         # Weak if possible, so that the program can still free its arrays and close its files.
         self._objects = {
             id(k): _holder(k)
@@ -156,15 +156,17 @@ class Heritage:
         self._lock = threading.Lock()
         self.is_fork = False
         if not is_for_one_call:
-            self._start_witness()
+            self._start_reference_fork()
         _heritages[self.token] = self
 
-    def _start_witness(self) -> None:
+    def _start_reference_fork(self) -> None:
         from multiprocessing.connection import Pipe  # slow, and only pools need it
 
         self._line, theirs = Pipe()
         with theirs:
-            self._witness = fork_program(partial(self._testify, theirs), [theirs.fileno()])
+            self._reference_pid = fork_program(
+                partial(self._serve_digests, theirs), [theirs.fileno()]
+            )
         closed_in_workers(self._line)
 
     def _is_code_or_handle(self, obj: object) -> bool:
@@ -185,13 +187,13 @@ class Heritage:
         return is_code_by_value(obj) or is_handle(obj)
 
     def close(self) -> None:
-        """End the witness. Results can still refer to code afterwards."""
+        """End the reference fork. Results can still refer to code afterwards."""
         if not self.is_for_one_call:
             with self._lock, contextlib.suppress(ProcessLookupError):
                 self._line.close()
-                send_signal(self._witness, SIGKILL)
-                signal_group(self._witness, SIGKILL)  # its fork may be reading
-            wait_for(self._witness)
+                send_signal(self._reference_pid, SIGKILL)
+                signal_group(self._reference_pid, SIGKILL)  # its fork may be reading
+            wait_for(self._reference_pid)
         self._objects = {k: v for k, v in self._objects.items() if type(v) is weakref.ref}
 
     def take_over(self) -> None:
@@ -216,15 +218,15 @@ class Heritage:
         return is_generator and not self.is_fork and id(obj) in self._reseeded_ids()
 
     def _reseeded_ids(self) -> set[int]:
-        with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
+        with self._lock, contextlib.suppress(OSError, EOFError):  # the fork was killed
             if self._reseeded is None:
                 self._reseeded = self._line.recv()
         return self._reseeded or set()
 
-    def ask_witness(self, objects: Iterable[object]) -> None:
+    def fetch_digests(self, objects: Iterable[object]) -> None:
         """Get the digests that objects had at the fork, unless they are known."""
-        self._reseeded_ids()  # which the witness sends first
-        with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
+        self._reseeded_ids()  # which the reference fork sends first
+        with self._lock, contextlib.suppress(OSError, EOFError):  # the fork was killed
             if keys := set(map(id, objects)).difference(self._before):
                 self._line.send(keys)
             while keys.difference(self._before):  # an interrupt may have left another answer
@@ -234,11 +236,11 @@ class Heritage:
         """Return the parts of an object whose digests were different at the fork."""
         if self.is_for_one_call:
             return set()
-        self.ask_witness([obj])
+        self.fetch_digests([obj])
         before = self._before.get(id(obj)) or {}
         return {name for name in before.keys() | now if before.get(name) != now.get(name)}
 
-    def _testify(self, line: Any) -> int:  # noqa: ANN401 - a `Connection`
+    def _serve_digests(self, line: Any) -> int:  # noqa: ANN401 - a `Connection`
         current.set(Comparison(self))  # so that it reads shared memory as the program does
         states = self._generator_states.items()
         self._reseeded = {k for k, state in states if _state_of(self._objects[k]()) != state}
@@ -437,7 +439,7 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
 
 
 def prepare_for(function: object) -> None:
-    """Have the witness read a function's code and globals, before the program reads them."""
+    """Have the reference fork read a function's code and globals before the program does."""
     comparison = current.get()
     if comparison is None or comparison.heritage.is_fork or comparison.heritage.is_for_one_call:
         return
@@ -449,7 +451,7 @@ def prepare_for(function: object) -> None:
         for name in facts_of(each.__code__).global_names
     )
     data = (each for each in named if not issubclass(type(each), (*CODE, ModuleType)))
-    comparison.heritage.ask_witness([*filter(comparison.heritage.has, [*code, *data])])
+    comparison.heritage.fetch_digests([*filter(comparison.heritage.has, [*code, *data])])
 
 
 def needs_no_reading(code: object) -> bool:
