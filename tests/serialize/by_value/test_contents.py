@@ -90,6 +90,9 @@ def names(monkeypatch: pytest.MonkeyPatch) -> Iterator[Names]:
         ("pd.DataFrame({'a': ['x', 'y']}, dtype=object)", "V.iloc[1, 0] = 'z'"),
         ("pd.DataFrame({'a': ['x', []]})", "V.iloc[1, 0].append(1)"),
         ("graph(5)", "V.edges[3, 4]['weight'] = 2"),
+        # These two words have the same CRC-32.
+        ("['plumless']", "V[0] = 'buckeroo'"),
+        ("np.array([b'plumless'])", "V[0] = b'buckeroo'"),
     ],
 )
 def test_a_change_is_noticed_for_engines_and_for_forks(
