@@ -50,6 +50,14 @@ def test_an_engine_is_reserved_from_the_creation_until_the_last_actor_is_closed(
     assert play.running == {2: 1, 3: 0}
 
 
+def test_an_engine_may_end_for_being_idle_after_its_actor_is_closed():
+    play = Play(1)
+    actor = add_actor(play, 0)
+    play.finish(call(play, 0))
+    play(ActorChanged(actor, is_open=False), engine_session(0))
+    assert not play.overview().engines[0].may_be_needed
+
+
 def test_a_failed_creation_reserves_nothing():
     play = Play(2)
     play.finish(call(play, 0, creates_actor=True), ok=False)
