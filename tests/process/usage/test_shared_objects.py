@@ -278,7 +278,7 @@ def test_tasks_that_only_read_a_global_list_use_one_copy_per_engine(rc, lv, make
         ROWS.format(make=make) + "def look(row, n):"
         " return describe(row, rows[n], places[n]) == describe(row, row, row), rows[-1]"
     )
-    found = lv.map_sync(names["look"], names["rows"], range(100), chunksize=1)
+    found = lv.map_sync(names["look"], names["rows"][:-1], range(100), chunksize=1)
     assert all(is_same for is_same, _ in found)
     assert len({copy for _, copy in found}) <= len(rc.ids)
 
