@@ -52,6 +52,15 @@ def test_a_variable_is_reported_without_its_value(call, monkeypatch):
     assert call() == []
 
 
+def test_a_task_that_stores_a_variable_does_not_count_as_setting_it(call, monkeypatch):
+    def label(row):
+        row["scenario"] = os.environ["SCENARIO"]
+
+    monkeypatch.setenv("SCENARIO", "dry")
+    (text,) = call(label)
+    assert "the environment variable SCENARIO" in text
+
+
 def test_variables_of_libraries_are_not_reported(call, monkeypatch, tmp_path):
     name = "of_an_import".upper()
     monkeypatch.delenv(name, raising=False)

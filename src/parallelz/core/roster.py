@@ -390,7 +390,7 @@ class Roster:
         return min((amount for amount in (0.0, *amounts) if amount >= need), default=need)
 
     def _note_amounts(self, resources: Mapping[str, float]) -> None:
-        """Take in what a new engine has, and move the tasks for which this is another step."""
+        """Add the amounts of a new engine, and move the tasks whose needs now round to them."""
         names = {name for name, has in resources.items() if has not in self._amounts[name]}
         for name in names:
             self._amounts[name].add(resources[name])

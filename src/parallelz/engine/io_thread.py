@@ -25,8 +25,7 @@ from parallelz.engine.runtime.output import output
 from parallelz.engine.shared_state import EXIT_BROKEN, EXIT_REFUSED, TERMINATED, SharedState
 from parallelz.engine.stacks import take_stacks
 from parallelz.engine.tasks.actors import actors
-from parallelz.engine.tasks.grace import Grace
-from parallelz.engine.tasks.interrupts import Interrupts
+from parallelz.engine.tasks.interrupts import Grace, Interrupts
 from parallelz.engine.tasks.leftovers import Leftovers
 from parallelz.engine.tasks.live_output import LiveSender
 from parallelz.engine.tasks.monitor import EARLY_S

@@ -314,7 +314,9 @@ class _ReportCheck:
                 # Engines leave large files to us, and new files have no stamp yet.
                 is_partial = use[0] == CONTENT and not all(state)
                 now = self.state(use) if is_partial else state
-                uses[use] = now if any(filter(None, {*now} & {*state})) else state
+                common_marks = {*now} & {*state}  # digests and stamps; unknown ones are empty
+                is_same_file = any(common_marks)
+                uses[use] = now if is_same_file else state
             elif state[0] != FOLDER and self._is_late(use, report):
                 uses[use] = state
             elif state[0] != FOLDER:

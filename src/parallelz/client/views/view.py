@@ -71,12 +71,12 @@ from parallelz.client.views.remote import (
     remote,
 )
 from parallelz.client.views.submitting import (
+    TaskNumbers,
     call_each,
     stream_indices,
     submit_each,
     submit_waiting,
 )
-from parallelz.client.views.task_numbers import TaskNumbers
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function, UserFunction
 from parallelz.client.wire.outgoing.initializers import Initializers

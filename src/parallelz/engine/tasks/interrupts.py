@@ -1,7 +1,7 @@
 """Interrupts the running task with signals, which the I/O thread sends to the main thread.
 
 SIGINT interrupts any task, so a late one could hit the wrong task. `INTERRUPT_SIGNAL` only
-interrupts those for which that was requested.
+interrupts those for which that was requested. After SIGTERM, a task gets a `Grace` instead.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.tasks.runner import Runner
 from parallelz.ids import TaskId
 from parallelz.serialize.modules.files import is_own_file
+from parallelz.system.processes import descendants
 from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL, signal_main_thread
 from parallelz.system.python import internals
 from parallelz.transport.sockets import Waker
@@ -101,3 +102,34 @@ def _is_importing_package(frame: FrameType | None) -> bool:
                 return True
         frame = frame.f_back
     return False
+
+
+class Grace:
+    """The time between SIGTERM and the engine's exit, for a checkpoint. For the I/O thread.
+
+    Whoever sent the signal decides how long: the batch system or the supervisor kills the
+    engine. A task that can make no use of the time, without a handler or a program, gets none.
+
+    Parameters
+    ----------
+    own_handler
+        The engine's handler of SIGTERM.
+    limit_s
+        The longest time, for an engine that nobody would kill.
+    """
+
+    def __init__(self, runner: Runner, own_handler: object, limit_s: float) -> None:
+        self._runner = runner
+        self._end_s = time.monotonic() + limit_s
+        self._programs: list[descendants.Process] | None = None  # None: the task is in charge
+        if runner.running is not None and signal.getsignal(signal.SIGTERM) == own_handler:
+            self._programs = runner.monitor.abandon()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the task's handler or its programs may still be writing."""
+        if time.monotonic() >= self._end_s:
+            return False
+        if self._programs is None:
+            return self._runner.running is not None
+        return bool(descendants.send(self._programs, 0))
