@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, cast
 
 from parallelz.client.wire.closing import exit_handler
-from parallelz.errors import ParallelzError, RemoteError, rendered_traceback
+from parallelz.errors import ParallelzError, RemoteError, has_our_frames, rendered_traceback
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
 from parallelz.serialize.modules import user_modules
@@ -65,10 +65,14 @@ def _hint_first(
     is_default = then is sys.__excepthook__ or "apport" in str(getattr(then, "__module__", ""))
     if is_default and isinstance(error, RemoteError):
         streams.write("stderr", f"{error_text(error)}\n")
-    elif is_default and isinstance(error, ParallelzError):
+    elif is_default and (isinstance(error, ParallelzError) or _is_interrupted_wait(error)):
         streams.write("stderr", "\n".join([*rendered_traceback(error), ""]))
     else:
         then(kind, error, trace)
+
+
+def _is_interrupted_wait(error: BaseException) -> bool:
+    return isinstance(error, KeyboardInterrupt) and has_our_frames(error.__traceback__)
 
 
 def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython

@@ -139,4 +139,6 @@ def with_bar(items: Iterable[T], total: int, label: str) -> Iterator[T]:
 
 
 def _width() -> int:
-    return streams.terminal_size().columns - 1
+    return (
+        streams.terminal_size().columns - 3
+    )  # so that the ^C of Ctrl-C does not wrap the line

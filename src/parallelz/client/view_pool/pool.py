@@ -318,7 +318,7 @@ class ViewPool:
     def __exit__(self, *exc_info: object) -> None:
         """Call `terminate`."""
         self.terminate()
-        if isinstance(exc_info[1], ParallelzError):
+        if isinstance(exc_info[1], ParallelzError | KeyboardInterrupt):
             give_hints()  # the thread that has closed the client did not know of this error
 
     def _check_running(self) -> None:
