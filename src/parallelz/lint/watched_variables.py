@@ -12,7 +12,7 @@ from itertools import islice
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any
 
-from parallelz.serialize.by_value.checksums import digest_of_bytes
+from parallelz.serialize.by_value.digests import digest_of_bytes
 from parallelz.serialize.by_value.walk import attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value

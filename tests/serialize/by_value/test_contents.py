@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from parallelz.serialize import mutable_members
-from parallelz.serialize.by_value.checksums import read
+from parallelz.serialize.by_value.digests import read
 from parallelz.serialize.by_value.pickler import ByValuePickler
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
@@ -99,13 +99,13 @@ def test_a_change_is_noticed_for_engines_and_for_forks(
     names: Names, value: str, change: str
 ) -> None:
     exec(f"V = {value}\ndef f(): return V", names)
-    cache, checksum = DefinitionCache(), read(names["V"]).checksum
+    cache, digest = DefinitionCache(), read(names["V"]).digest
     first = cache.definition_of(names["f"])
     assert cache.known(names["f"]) is first
-    assert read(names["V"]).checksum == checksum
+    assert read(names["V"]).digest == digest
     exec(change, names)
     assert cache.definition_of(names["f"]).digest != first.digest
-    assert read(names["V"]).checksum != checksum
+    assert read(names["V"]).digest != digest
 
 
 def count_lines(run: Callable[[], object]) -> int:

@@ -31,18 +31,18 @@ from typing import Any
 
 from parallelz.ids import Digest
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.by_value.checksums import (
-    UNREAD,
-    Reading,
-    digest_of_bytes,
-    digest_of_contents,
-    read,
-)
 from parallelz.serialize.by_value.contents import (
     CODE,
     Contents,
     ContentsCache,
     is_code_by_value,
+)
+from parallelz.serialize.by_value.digests import (
+    UNREAD,
+    Reading,
+    digest_of_bytes,
+    digest_of_contents,
+    read,
 )
 from parallelz.serialize.by_value.walk import functions_in, sent_with, walk
 from parallelz.serialize.bytecode import facts_of
@@ -375,13 +375,11 @@ class Comparison:
         if type(obj) is CACHED and self._reads_changes(obj):
             return None  # the results that forks have kept are stale
         readings = {name: self._read(part) for name, part in parts.items()}
-        changes = heritage.changes_of(obj, {k: each.checksum for k, each in readings.items()})
+        changes = heritage.changes_of(obj, {k: each.digest for k, each in readings.items()})
         if "" in changes:
             return None
         for name in sorted(changes):
-            found.changed[name] = (
-                (readings[name].checksum, parts[name]) if name in parts else ()
-            )
+            found.changed[name] = (readings[name].digest, parts[name]) if name in parts else ()
         code = [each for reading in readings.values() for each in reading.code]
         if issubclass(type(obj), type):
             code += obj.__bases__  # type: ignore[attr-defined]

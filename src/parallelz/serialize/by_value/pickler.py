@@ -37,9 +37,9 @@ import cloudpickle
 
 from parallelz.ids import Digest
 from parallelz.serialize.by_value import inherited
-from parallelz.serialize.by_value.checksums import Hasher
 from parallelz.serialize.by_value.class_states import with_version
 from parallelz.serialize.by_value.contents import CODE
+from parallelz.serialize.by_value.digests import Hasher
 from parallelz.serialize.by_value.type_forms import KINDS, completed, reduce_type_form
 from parallelz.serialize.by_value.walk import own_parts, quoted_types, reads_annotations, walk
 from parallelz.serialize.bytecode import facts_of

@@ -21,7 +21,7 @@ from typing import Any
 from parallelz.ids import Digest
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import Survey
-from parallelz.serialize.by_value.checksums import Hasher
+from parallelz.serialize.by_value.digests import Hasher
 from parallelz.serialize.by_value.pickler import DataPickler
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import current_injected_globals

@@ -12,8 +12,8 @@ from types import FunctionType, ModuleType
 from typing import Any, cast
 
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.checksums import read
 from parallelz.serialize.by_value.contents import are_same
+from parallelz.serialize.by_value.digests import read
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.functions.initializers import (
@@ -106,11 +106,9 @@ def _claiming_changed(names: Iterable[str]) -> Iterator[None]:
     """Keep the globals that the block changes, even where tasks bring copies in arguments."""
     injected_globals = current_injected_globals()
     found = {name: injected_globals.binding(name) for name in names}
-    before = {
-        name: read(each.value).checksum for name, each in found.items() if each.is_injected
-    }
+    before = {name: read(each.value).digest for name, each in found.items() if each.is_injected}
     yield
-    injected_globals.claim(k for k in before if read(found[k].value).checksum != before[k])
+    injected_globals.claim(k for k in before if read(found[k].value).digest != before[k])
 
 
 def _reach_of_push(names: Sequence[str]) -> Reach:
@@ -162,11 +160,11 @@ def _linked(links: Links, given: Sequence[object]) -> Iterator[None]:
         if names.get(name) is given[index]:  # a fork has the object itself
             injected_globals.claim([] if module else [name])
             continue
-        copies.append((module, name, given[index], read(given[index]).checksum))
+        copies.append((module, name, given[index], read(given[index]).digest))
         injected_globals.inject({} if module else {name: given[index]})
     yield
-    for module, name, value, checksum in copies:
-        if read(value).checksum == checksum:
+    for module, name, value, digest in copies:
+        if read(value).digest == digest:
             continue  # so the program's later changes still arrive
         if module:
             setattr(importlib.import_module(module), name, value)

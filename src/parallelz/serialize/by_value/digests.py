@@ -38,7 +38,7 @@ _PART_BYTES_MAX = 256
 class Reading(NamedTuple):
     """The state of an object, and the members and the by-value code in it."""
 
-    checksum: Digest
+    digest: Digest
     members: Members
     code: list[object]
 
