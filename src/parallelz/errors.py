@@ -140,7 +140,7 @@ class NoEnginesRegistered(ParallelzError):
         return (
             "This operation requires engines, and none is connected. If engines are still "
             "starting, wait for them with Client.wait_for_engines(n). A cluster with n=0"
-            " starts them only for load-balanced tasks; give it n=1."
+            " starts them only for maps and load-balanced calls; give it n=1."
         )
 
 

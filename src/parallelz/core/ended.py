@@ -11,9 +11,9 @@ from collections import deque
 
 import msgspec
 
-from parallelz.containers.lru import LRU
 from parallelz.core.batch import task_name
 from parallelz.ids import NOWHERE, EngineId, TaskId
+from parallelz.structures.lru import LRU
 
 GONE = EngineId(-2)  # it ran on an engine that is gone
 BLOCK_BITS = 1024

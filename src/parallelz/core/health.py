@@ -13,12 +13,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 
-from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch, Failure
 from parallelz.core.events import Warn
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.safe_strings import clip
+from parallelz.structures.lru import LRU
 
 STRIKES_MIN = 3
 CHANCE_MAX = 1e-6  # that a healthy engine gets so many strikes in a row

@@ -13,12 +13,12 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.ids import EngineId
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import PeerInfo, TaskOptions
+from parallelz.structures.lru import LRU
 
 NO_OPTIONS = TaskOptions()
 GONE_COUNT_MAX = 16

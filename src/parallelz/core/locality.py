@@ -20,12 +20,12 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch
 from parallelz.core.locations import Locations, Value, missing_bytes
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.task import READY
 from parallelz.ids import Digest
+from parallelz.structures.lru import LRU
 
 PERIOD_S = 0.05  # how often to reconsider while tasks wait for their homes
 SIBLINGS_COUNT_MAX = 4  # more would make one host do the work of many

@@ -10,11 +10,11 @@ from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import islice
 
-from parallelz.containers.lru import LRU
 from parallelz.ids import SessionId, task_id_of
 from parallelz.protocol.answers import Progress
 from parallelz.protocol.messages import SubmitMap, SubmitMessage, SubmitTask
 from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state
+from parallelz.structures.lru import LRU
 
 SHOWN_COUNT_MAX = 30  # unfinished functions, and as many finished ones; the same for maps
 FUNCTIONS_KEPT_MAX = 1000

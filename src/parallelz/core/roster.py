@@ -20,7 +20,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from parallelz.containers.lru import LRU
 from parallelz.core import credit
 from parallelz.core.batch import Batch, Chain
 from parallelz.core.credit import MOMENT_S, PERIOD_MIN_S, PLACED_COUNT_MAX, PREFETCH_S
@@ -33,6 +32,7 @@ from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
 from parallelz.protocol.safe_strings import clip
+from parallelz.structures.lru import LRU
 
 LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
 RANK_MAX = 1_000_000

@@ -17,7 +17,6 @@ import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from parallelz.containers.lru import LRU
 from parallelz.core.batch import Batch
 from parallelz.core.events import Warn
 from parallelz.core.health import name_in
@@ -27,6 +26,7 @@ from parallelz.ids import SessionId
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import MEMORY_REMEDY
+from parallelz.structures.lru import LRU
 
 REPORT_S = 2.0  # a task that has ended so recently may have been running at the kill
 WARNING_DELAY_S = 30.0

@@ -18,7 +18,6 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from parallelz.containers.lru import LRU
 from parallelz.ids import Digest
 from parallelz.lint.module_constants import (
     Constant,
@@ -40,6 +39,7 @@ from parallelz.serialize.modules.script import cells, script_globals, script_tex
 from parallelz.serialize.modules.user_modules import UserModules, is_own
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.structures.lru import LRU
 
 WATCHED_COUNT_MAX = 50
 """Looking at one constant takes a third of a microsecond."""

@@ -8,7 +8,6 @@ from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from parallelz.containers.lru import LRU
 from parallelz.lint.copied_rng import (
     Found,
     advice_for,
@@ -17,6 +16,7 @@ from parallelz.lint.copied_rng import (
 )
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, arguments_in
+from parallelz.structures.lru import LRU
 
 _LATEST_COUNT_MAX = 2048
 

@@ -37,7 +37,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from parallelz import settings
-from parallelz.containers.key_table import KeyTable
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.options.values import named, size_text, to_size
@@ -50,6 +49,7 @@ from parallelz.store.log_files import (
     records_in,
     removed_if_empty,
 )
+from parallelz.structures.key_table import KeyTable
 from parallelz.system.files import open_fd, privacy, replace
 
 logger = logging.getLogger(__name__)

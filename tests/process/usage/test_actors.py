@@ -313,6 +313,19 @@ def test_a_stream_stays_a_few_values_ahead_and_closes_its_generator(lv, script, 
     assert list(numbers) == []
 
 
+def test_a_stream_keeps_the_globals_of_its_start(lv):
+    names = {"__name__": "__main__", "step": 1}
+    exec("def steps():\n    for _ in range(8):\n        yield step", names)
+    stream = lv.stream(names["steps"])
+    names["step"] = 2
+    assert list(stream) == [1] * 8
+
+
+def test_a_task_that_returns_a_call_is_told_to_get_its_value(lv):
+    with lv.actor(list) as items, pytest.raises(Exception, match=r"method\(x\)\.get\(\)"):
+        lv.map_sync(lambda x: items.count(x), [1])
+
+
 def test_a_dropped_stream_is_closed(lv, script, tmp_path):
     assert next(lv.stream(script["counting"], tmp_path)) == 0
     wait_at(tmp_path / "closed")

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import EngineError, SerializationError
@@ -23,6 +24,7 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import ACTOR
 from parallelz.serialize.writable_arrays import wanting_writable
 from parallelz.system.output.warn_user import warn_user
+from parallelz.system.python.lending import lenders
 from parallelz.warning_categories import DataLossWarning
 
 __tracebackhide__ = is_parallelz_error
@@ -52,6 +54,14 @@ class CallResult(AsyncResult):
             f"{self._name}() returns an AsyncResult, which is neither true nor false. For the"
             " value, add .get()"
         )
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if lenders and arguments.current() is None:  # a task is returning it
+            raise TypeError(
+                f"{self._name}() returns an AsyncResult, which a task cannot return. Return its"
+                " value, as in lambda x: actor.method(x).get()"
+            )
+        return super().__reduce__()
 
     @property
     def _has_unseen_error(self) -> bool:
@@ -105,6 +115,8 @@ class Caller:
         self.creation = self._submit(create.name, (create, *args), kwargs, options)
         self.address = self.address._replace(actor_id=self.creation.msg_ids[0])
         self._is_stream = create.is_stream
+        if self._is_stream and self._shipped is not None:
+            self._shipped = self.connection.keep(self._shipped)
 
     def call(
         self, operation: str | Function, args: tuple[object, ...], kwargs: dict[str, object]
@@ -125,6 +137,8 @@ class Caller:
     def _ship(self) -> None:
         """Use the factory as it is now, with its globals and the client's initializers."""
         self.connection.check_open()
+        if self._is_stream:  # one call, whose globals must not depend on the reader's pace
+            return
         definition = self.connection.definitions.of(self.factory)
         if self._shipped is None or definition.digest != self._shipped.digest:
             self._shipped, self._by_name = definition, {}

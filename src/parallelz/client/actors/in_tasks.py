@@ -10,9 +10,9 @@ from parallelz.client.actors.calls import Address, CallResult
 from parallelz.client.actors.lifetime import by_client
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.connection import Connection
-from parallelz.containers.lru import LRU
 from parallelz.errors import ConnectionFileError
 from parallelz.ids import program_of, session_of
+from parallelz.structures.lru import LRU
 from parallelz.system.python.lending import lenders
 
 CONNECT_TIMEOUT_S = 60.0  # the controller may be restarting

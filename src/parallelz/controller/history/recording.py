@@ -25,7 +25,6 @@ from typing import Protocol
 
 import msgspec
 
-from parallelz.containers.lru import LRU
 from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.history.unclaimed import (
     OMITTED,
@@ -72,6 +71,7 @@ from parallelz.store.record import (
     Unencoded,
     message_for,
 )
+from parallelz.structures.lru import LRU
 from parallelz.system.machine.clocks import awake_s
 from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit

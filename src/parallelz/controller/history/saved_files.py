@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from parallelz.containers.lru import LRU
 from parallelz.store import saved_maps
 from parallelz.store.saved_maps import ItemEnd
 from parallelz.store.saved_requests import serve
+from parallelz.structures.lru import LRU
 
 OPEN_COUNT_MAX = 100
 

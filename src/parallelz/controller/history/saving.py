@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from parallelz.containers.lru import LRU
 from parallelz.controller.history.recording import SILENT_NOTICE_S, Recording
 from parallelz.controller.history.unclaimed import BACKLOG_BYTES_MAX
 from parallelz.controller.links.sessions import Session
@@ -22,6 +21,7 @@ from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of, view_of
 from parallelz.protocol.messages import AskSaved, BatchEnded, Reply, TaskEnded
 from parallelz.protocol.slices import payload_of, times_at, with_frames
+from parallelz.structures.lru import LRU
 
 if TYPE_CHECKING:
     from parallelz.controller.history.saved_files import Ends, SavedFiles

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from parallelz.containers.lru import LRU
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.events import InputLost
@@ -20,6 +19,7 @@ from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import marker_in
 from parallelz.protocol.messages import DefineFunction, Message, RunTask
+from parallelz.structures.lru import LRU
 
 DETOURS_COUNT_MAX = 10_000
 

@@ -17,7 +17,6 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
-from parallelz.containers.lru import LRU
 from parallelz.core.locations import CONTROLLER
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId
 from parallelz.protocol.buffers import Buffer, size_of
@@ -34,6 +33,7 @@ from parallelz.protocol.messages import (
     Supervises,
 )
 from parallelz.store.record import keeps
+from parallelz.structures.lru import LRU
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.zmq_server import Line
 

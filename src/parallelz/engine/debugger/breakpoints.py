@@ -14,7 +14,6 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from parallelz.containers.lru import LRU
 from parallelz.engine.debugger.post_mortem import KeptErrors
 from parallelz.engine.debugger.remote_io import RemoteIO, Say
 from parallelz.engine.options import EngineOptions
@@ -24,6 +23,7 @@ from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
 from parallelz.protocol.safe_strings import span_text, text_of
+from parallelz.structures.lru import LRU
 from parallelz.system.python.after_import import call_after_import
 
 WITH_SET_TRACE = ("pdb", "IPython.core.debugger", "IPython.terminal.debugger", "ipdb")

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from parallelz.containers.lru import LRU
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import TaskId, session_of
 from parallelz.protocol.actor_calls import CLOSE, NEXT, Create
 from parallelz.protocol.messages import ActorChanged, Message
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.payload import PLAIN, SEEDED
+from parallelz.structures.lru import LRU
 from parallelz.system.python.event_loop import awaited
 from parallelz.system.python.lending import running_methods
 

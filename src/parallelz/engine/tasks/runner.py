@@ -13,7 +13,6 @@ from functools import cache, partial
 from types import CoroutineType
 from typing import Any, Generic, TypeVar, cast
 
-from parallelz.containers.lru import LRU
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
 from parallelz.engine.isolation.seeded_data import with_own_arguments
@@ -48,6 +47,7 @@ from parallelz.serialize.references import (
 )
 from parallelz.serialize.setups.stack import setups
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
+from parallelz.structures.lru import LRU
 from parallelz.system.python import event_loop
 from parallelz.transport.sockets import belong_to
 

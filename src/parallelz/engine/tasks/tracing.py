@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from parallelz.containers.lru import LRU
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import TaskId, task_id_of
 from parallelz.protocol.messages import TRACE_TAG, TraceTasks
+from parallelz.structures.lru import LRU
 
 FLUSH_TIMEOUT_MS = 1000
 EXPECTED_COUNT_MAX = 10_000  # some tasks run elsewhere after all

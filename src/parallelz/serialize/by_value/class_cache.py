@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import NamedTuple
 from weakref import WeakSet, WeakValueDictionary
 
-from parallelz.containers.lru import LRU
 from parallelz.ids import Digest, digest_of
 from parallelz.serialize.by_value import class_states, inherited
 from parallelz.serialize.by_value.snapshot import Snapshot
@@ -28,6 +27,7 @@ from parallelz.serialize.namespace.injected import (
     current_injected_globals,
 )
 from parallelz.serialize.reducers.table import made_by
+from parallelz.structures.lru import LRU
 
 KEPT_COUNT_MAX = 256
 _START = b"\x80\x05" + pickle.BININT  # followed by the length of the prefix, and POP

@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from types import FunctionType, MappingProxyType
 from typing import Any, NamedTuple
 
-from parallelz.containers.key_table import KeyTable
 from parallelz.ids import digest_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.serialize import payload
@@ -42,6 +41,7 @@ from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, Payload
 from parallelz.serialize.reducers.sentinels import SENTINELS
+from parallelz.structures.key_table import KeyTable
 
 DIGEST_START = b"\0\0\0\2"
 """Tells the digests of functions from those of releases before 0.2.0."""

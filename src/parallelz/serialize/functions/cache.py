@@ -18,7 +18,6 @@ from types import FunctionType, MethodType, ModuleType
 
 from cloudpickle import list_registry_pickle_by_value
 
-from parallelz.containers.lru import LRU
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.protocol.buffers import view_of
@@ -51,6 +50,7 @@ from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.annotations import evaluated
 from parallelz.serialize.reducers.paths import portable_name
 from parallelz.serialize.references import Reference
+from parallelz.structures.lru import LRU
 from parallelz.system.memory.gc_pause import collection_paused
 
 _SNAPSHOT_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; more is pickled each time

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from parallelz.containers.lru import LRU
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.serialize.functions.definitions import Definition, define
 from parallelz.serialize.payload import Payload
+from parallelz.structures.lru import LRU
 
 REMEMBERED_COUNT_MAX = 64
 """The number of values whose last sent state is remembered."""

@@ -24,11 +24,11 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from parallelz.containers.lru import LRU
 from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Imported, Modules, Source
 from parallelz.serialize.modules.program_settings import EngineSettings, Settings
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.structures.lru import LRU
 
 STATES_COUNT_MAX = 3
 """For this many of the latest versions of a bundle, an engine keeps the imported modules."""

@@ -15,10 +15,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from parallelz.containers.lru import LRU
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.structures.lru import LRU
 
 REMEMBERED_COUNT_MAX = 512
 

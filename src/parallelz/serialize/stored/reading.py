@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from weakref import WeakSet, proxy
 
-from parallelz.containers.lru import LRU
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.protocol.buffers import Frame
@@ -29,6 +28,7 @@ from parallelz.serialize.by_value.class_cache import KEPT_COUNT_MAX
 from parallelz.serialize.stored.names import named
 from parallelz.serialize.stored.outlines import Outline, StoredClasses
 from parallelz.serialize.stored.pickle_graph import PickleGraph
+from parallelz.structures.lru import LRU
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning

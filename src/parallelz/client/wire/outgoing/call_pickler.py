@@ -26,7 +26,6 @@ from parallelz.client.wire.outgoing.definitions import (
     distinct_name,
 )
 from parallelz.client.wire.pending.ledger import Ledger
-from parallelz.containers.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import inherited
@@ -56,6 +55,7 @@ from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.variables import COPY
 from parallelz.serialize.payload import JOINT, Call, Payload, arguments_in, members_of_classes
 from parallelz.serialize.writable_arrays import WRITABLE
+from parallelz.structures.lru import LRU
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.transport.sockets import host_id

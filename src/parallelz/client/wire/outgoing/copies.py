@@ -18,9 +18,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from parallelz.containers.lru import LRU
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.serialize.payload import are_equal
+from parallelz.structures.lru import LRU
 
 BYTES_MAX = 1024 * 1024 * 1024
 """While queued copies take more memory than this, only buffers sent before are copied."""

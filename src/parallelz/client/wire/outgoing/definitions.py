@@ -18,7 +18,6 @@ import msgspec
 
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.versions import PackageVersions
-from parallelz.containers.lru import LRU
 from parallelz.ids import Digest
 from parallelz.lint.linter import Linter
 from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
@@ -34,6 +33,7 @@ from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
 from parallelz.serialize.setups.engine_names import EngineNames
+from parallelz.structures.lru import LRU
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 

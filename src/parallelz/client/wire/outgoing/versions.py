@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from parallelz.containers.lru import LRU
 from parallelz.ids import EngineId
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.walk import walk
@@ -17,6 +16,7 @@ from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.structures.lru import LRU
 from parallelz.system.python.packages import first_package_listing, versions_in
 from parallelz.warning_categories import CorrectnessWarning
 

@@ -2,7 +2,7 @@
 
 import copy
 
-from parallelz.containers.lru import LRU
+from parallelz.structures.lru import LRU
 
 
 def test_the_entry_that_was_put_longest_ago_is_evicted():
