@@ -1,7 +1,7 @@
-"""The protocol between a keeper on this host and the guard of a controller on another host.
+"""The protocol between a keeper on this host and the watchdog of its remote controller.
 
 They talk through one SSH login, line by line. The keeper's first line says what to start; later
-lines say that the keeper is alive, or that the controller must end. The guard's first line
+lines say that the keeper is alive, or that the controller must end. The watchdog's first line
 holds the controller's secrets, new or as given; another one says that the controller listens.
 """
 
@@ -17,25 +17,25 @@ STILL_HERE = b"here"
 END = b"end"
 READY = b"ready"
 MARK = b"parallelz:"
-"""Starts each line of the guard. Other lines come from the login shell on that host."""
+"""Starts each line of the watchdog. Other lines come from the login shell on that host."""
 
 SIGN_PERIOD_S = 5.0
 SILENCE_S = 45.0  # after which a silent keeper counts as gone
-RETURN_GRACE_S = 30.0  # for a keeper to return before the guard ends the controller
+RETURN_GRACE_S = 30.0  # for a keeper to return before the watchdog ends the controller
 
 LOST = 75
-"""Exit code of a guard that ended its controller because no keeper returned."""
+"""Exit code of a watchdog that ended its controller because no keeper returned."""
 
 LINE_BYTES_MAX = 1024 * 1024
 
 
 class StartOrder(msgspec.Struct, frozen=True):
-    """What a guard must start.
+    """What a watchdog must start.
 
     Attributes
     ----------
     runtime_dir
-        A directory for the controller's socket file. The guard makes and removes it.
+        A directory for the controller's socket file. The watchdog makes and removes it.
     profile_dir
         For the history; ``~`` means the home directory on that host.
     cluster_id

@@ -16,7 +16,7 @@ from parallelz.launch.ssh.controller import (
     SSHController,
     profile_dir_there,
 )
-from parallelz.launch.ssh.controller_login import GUARD, seen_from_here
+from parallelz.launch.ssh.controller_login import WATCHDOG, seen_from_here
 from parallelz.launch.ssh.engines import in_any_shell, python_script
 from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.security import new_secrets
@@ -25,13 +25,13 @@ from parallelz.transport.sockets import host_id
 pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 
 
-def test_the_guard_is_run_with_what_is_to_be_done_before() -> None:
+def test_the_watchdog_is_run_with_what_is_to_be_done_before() -> None:
     options = SSHController.check(
         {"host": "a", "python": "py", "setup": "module load x", "environment": {"A": "b c"}}
     )
-    script, first = python_script(options, GUARD)
+    script, first = python_script(options, WATCHDOG)
     assert shlex.split(in_any_shell(script)) == ["exec", "sh", "-c", script]
-    for text in "module load x", "b c", "py -P -m parallelz.controller.guard":
+    for text in "module load x", "b c", "py -P -m parallelz.controller.watchdog":
         assert text in first.decode()
         assert text not in script  # which others can read
 

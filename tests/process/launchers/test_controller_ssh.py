@@ -114,7 +114,7 @@ def test_a_host_that_is_away_for_a_while_costs_nothing(own_sshd: SSHD, tmp_path:
         assert log_of(cluster).count("Connection refused") < 4  # it pauses in between
 
 
-def test_a_laptop_that_sleeps_until_the_guard_gives_up_loses_no_task(tmp_path: Path) -> None:
+def test_a_laptop_that_sleeps_until_the_watchdog_gives_up_loses_no_task(tmp_path: Path) -> None:
     def late(number: int) -> int:
         while not (tmp_path / "awake").exists():
             time.sleep(0.01)
@@ -128,11 +128,11 @@ def test_a_laptop_that_sleeps_until_the_guard_gives_up_loses_no_task(tmp_path: P
     with cluster as rc:
         result = rc.load_balanced_view().map_async(late, range(8))
         assert len(rc.hub_history()) == 8
-        keeper, guard = keeper_of(cluster), controller_process(tmp_path / "p").parent()
+        keeper, watchdog = keeper_of(cluster), controller_process(tmp_path / "p").parent()
         keeper.suspend()
         try:
             keeper.children()[0].kill()
-            wait_for_end(guard)
+            wait_for_end(watchdog)
         finally:
             keeper.resume()
             (tmp_path / "awake").touch()

@@ -2,8 +2,8 @@
 
 The thread that waits for its end restarts it with the same files and ``--resume``, under the
 lock of the cluster file. So a command that stops the cluster at that moment either finds the
-new process in the file or prevents its start. A separate guard process would only be one more
-that can be killed. Callers see one controller: `pid` is that of the latest process, and
+new process in the file or prevents its start. A separate process for that would only be one
+more that can be killed. Callers see one controller: `pid` is that of the latest process, and
 `state`, `wait` and `on_stop` refer to the end of the last one.
 """
 

@@ -1,9 +1,13 @@
 """A controller on another host, started through one login with the system's ssh.
 
-On this host, a keeper (`controller_login`) holds the login. On the other host, a guard
-(`controller.guard`) holds the controller. The login forwards one socket file, so processes on
-this host connect as if the controller ran here. Everything that dies is replaced: the keeper by
-this launcher, the login by the keeper, and the controller by both, from the history.
+On this host, a keeper (`controller_login`) holds the login. On the other host, a watchdog
+(`controller.watchdog`) holds the controller. The login forwards one socket file, so processes
+on this host connect as if the controller ran here. Everything that dies is replaced: the keeper
+by this launcher, the login by the keeper, and the controller by both, from the history.
+
+The agent and the watcher of ``host=`` cannot do this job. There the cluster belongs to the far
+host: it has its files in that profile, outlives this computer, and its end is final. Here it
+belongs to this host, which resumes it with the same secrets after an outage of any length.
 """
 
 from __future__ import annotations

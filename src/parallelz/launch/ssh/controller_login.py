@@ -68,7 +68,7 @@ END_GRACE_S = 0.9 * settings.STOP_GRACE_S  # then the login itself is ended
 SSH_OPTIONS = (
     *("-o", "LogLevel=ERROR"),  # no message for each attempt to reach a restarting controller
 )
-GUARD = module_arguments("parallelz.controller.guard")
+WATCHDOG = module_arguments("parallelz.controller.watchdog")
 
 
 def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
@@ -136,7 +136,7 @@ class ControllerKeeper:
         command = server.command(
             *SSH_OPTIONS, local_forwarding(Path(self._socket_path), str(there))
         )
-        script, first = python_script(self._options, GUARD)
+        script, first = python_script(self._options, WATCHDOG)
         command.append(in_any_shell(script))
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert process.stdin is not None

@@ -1,11 +1,11 @@
-"""Supervises a controller that was started from another host through SSH.
+"""Runs a controller for a keeper on another host, and kills it if the keeper stays silent.
 
-The guard sits between the login and the controller. Its standard input comes from a keeper on
-the other host (`launch.ssh.controller_login`). If the keeper is silent or gone, the controller
-continues for a while, because the keeper may return with a new login: then a new guard replaces
-this one, and its controller restores everything that is recorded. If the keeper does not
-return, the guard kills the controller and leaves nothing behind. An orderly stop would record
-the unfinished tasks as lost, although the keeper's laptop may only be asleep.
+The watchdog sits between the SSH login and the controller. Its standard input comes from the
+keeper (`launch.ssh.controller_login`). If the keeper is silent or gone, the controller
+continues for a while, because the keeper may return with a new login: then a new watchdog
+replaces this one, and its controller restores everything that is recorded. If the keeper does
+not return, the watchdog kills the controller and leaves nothing behind. An orderly stop would
+record the unfinished tasks as lost, although the keeper's laptop may only be asleep.
 """
 
 from __future__ import annotations
@@ -44,12 +44,13 @@ from parallelz.transport.security import (
 
 logger = logging.getLogger(__name__)
 
-LOCK_FILE, SECRETS_FILE = "guard.lock", "controller.json"
+LOCK_FILE = "guard.lock"  # as in earlier releases, whose controller may still hold it
+SECRETS_FILE = "controller.json"
 CHECK_PERIOD_S = 1.0
 
 
 def take_place(runtime_dir: Path, end_by: int = SIGKILL) -> int:
-    """Take over a directory, and end the guard and the controller that use it.
+    """Take over a directory, and end the watchdog and the controller that use it.
 
     Parameters
     ----------
@@ -90,7 +91,7 @@ def take_place(runtime_dir: Path, end_by: int = SIGKILL) -> int:
 def _end_holders(lock: int, end_by: int) -> None:
     written = files.read_at(lock, 20, 0).strip()
     if written.isdigit() and int(written) not in (0, 1, own_group()):
-        logger.info("= replaces the previous guard (pid %s)", written.decode())
+        logger.info("= replaces the previous watchdog (pid %s)", written.decode())
         signal_group(int(written), end_by)
 
 
@@ -111,7 +112,7 @@ def secrets_for(order: StartOrder) -> ClusterSecrets:
     return msgspec.structs.replace(made, infos=infos)
 
 
-class Guard:
+class Watchdog:
     """Run one controller until it ends or nobody needs it any more.
 
     Parameters
@@ -249,7 +250,7 @@ def _run_first_order(orders: Lines, answers: int) -> int:
             continue
         order = msgspec.json.decode(lines[0], type=StartOrder)
         if remote.END not in lines:
-            return Guard(order, orders, answers).run()
+            return Watchdog(order, orders, answers).run()
         # The keeper has changed its mind and wants no controller.
         lock = take_place(Path(order.runtime_dir), signal.SIGTERM)
         remove_runtime_dir(Path(order.runtime_dir))
@@ -259,7 +260,7 @@ def _run_first_order(orders: Lines, answers: int) -> int:
 
 
 def main() -> int:
-    """Guard one controller; return its exit status."""
+    """Run one controller; return its exit status."""
     lead_group()
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     orders, answers = _take_descriptors()

@@ -16,8 +16,8 @@ import psutil
 import pytest
 from helpers_processes import children_of
 
-from parallelz.controller.guard import secrets_for, take_place
 from parallelz.controller.options import ControllerOptions
+from parallelz.controller.watchdog import secrets_for, take_place
 from parallelz.errors import ClusterError
 from parallelz.options.history import HistoryOptions
 from parallelz.options.option import to_json
@@ -30,10 +30,10 @@ pytestmark = pytest.mark.posix(reason="Windows has only the local launcher")
 TIMEOUT_S = 30
 CODE = """
 import sys
-from parallelz.controller import guard
+from parallelz.controller import watchdog
 from parallelz.transport import remote_controller as remote
 remote.RETURN_GRACE_S, remote.SILENCE_S = map(float, sys.argv[1:])
-sys.exit(guard.main())
+sys.exit(watchdog.main())
 """
 
 
@@ -44,7 +44,7 @@ def order_for(tmp_path: Path) -> StartOrder:
 
 
 class Running:
-    """A guard as a process, and a keeper's view of it."""
+    """A watchdog as a process, and a keeper's view of it."""
 
     def __init__(self, *, grace_s: float = TIMEOUT_S, silence_s: float = TIMEOUT_S) -> None:
         self.process = subprocess.Popen(
@@ -90,10 +90,10 @@ class Running:
 
 
 @pytest.fixture
-def guards() -> Iterator[list[Running]]:
-    guards: list[Running] = []
-    yield guards
-    for each in guards:
+def watchdogs() -> Iterator[list[Running]]:
+    watchdogs: list[Running] = []
+    yield watchdogs
+    for each in watchdogs:
         if each.process.poll() is None:
             each.process.terminate()
         for pipe in (each.process.stdin, each.process.stdout, each.process.stderr):
@@ -104,72 +104,74 @@ def guards() -> Iterator[list[Running]]:
 
 @pytest.mark.process
 def test_a_controller_is_started_and_ended_as_it_is_told(
-    tmp_path: Path, guards: list[Running]
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(guard := Running())
-    secrets = guard.begin(order_for(tmp_path))
+    watchdogs.append(watchdog := Running())
+    secrets = watchdog.begin(order_for(tmp_path))
     directory = tmp_path / "parallelz-run"
     assert secrets.infos["client"].ipc_url == f"ipc://{directory}/controller.sock"
     assert {path.stat().st_mode & 0o177 for path in directory.glob("*.json")} == {0}
-    guard.say(remote.END)
-    assert guard.end() == 0
+    watchdog.say(remote.END)
+    assert watchdog.end() == 0
     assert not directory.exists()
     assert list((tmp_path / "p" / "security").iterdir()) == []
 
 
 @pytest.mark.process
-def test_a_guard_ends_on_a_signal_that_does_not_come_alone(
-    tmp_path: Path, guards: list[Running]
+def test_a_watchdog_ends_on_a_signal_that_does_not_come_alone(
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(guard := Running())
-    guard.begin(order_for(tmp_path))
+    watchdogs.append(watchdog := Running())
+    watchdog.begin(order_for(tmp_path))
     # As if its controller had been stopped at the same time.
     for number in (signal.SIGSTOP, signal.SIGCHLD, signal.SIGTERM, signal.SIGCONT):
-        guard.process.send_signal(number)
-    assert guard.end() == 0
+        watchdog.process.send_signal(number)
+    assert watchdog.end() == 0
 
 
 @pytest.mark.process
 @pytest.mark.parametrize("how", ["gone", "silent"])
 def test_without_a_keeper_the_controller_ends(
-    tmp_path: Path, guards: list[Running], how: str
+    tmp_path: Path, watchdogs: list[Running], how: str
 ) -> None:
-    guard = Running(grace_s=0.2, silence_s=0.2 if how == "silent" else TIMEOUT_S)
-    guards.append(guard)
+    watchdog = Running(grace_s=0.2, silence_s=0.2 if how == "silent" else TIMEOUT_S)
+    watchdogs.append(watchdog)
     if how == "gone":
-        guard.begin(order_for(tmp_path))
-        guard.close()
+        watchdog.begin(order_for(tmp_path))
+        watchdog.close()
     else:
-        guard.order(order_for(tmp_path))  # its time may be over before the controller listens
-    assert guard.end() == remote.LOST
+        watchdog.order(
+            order_for(tmp_path)
+        )  # its time may be over before the controller listens
+    assert watchdog.end() == remote.LOST
     assert not (tmp_path / "parallelz-run").exists()
-    assert "the keeper is gone" in guard.log()
+    assert "the keeper is gone" in watchdog.log()
 
 
 @pytest.mark.process
 def test_a_keeper_that_is_heard_again_was_only_slow(
-    tmp_path: Path, guards: list[Running]
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(guard := Running(silence_s=0.1))
-    guard.begin(order_for(tmp_path))
-    assert guard.process.stderr is not None
-    while b"has been silent" not in guard.process.stderr.readline():
+    watchdogs.append(watchdog := Running(silence_s=0.1))
+    watchdog.begin(order_for(tmp_path))
+    assert watchdog.process.stderr is not None
+    while b"has been silent" not in watchdog.process.stderr.readline():
         pass
-    guard.say(remote.STILL_HERE)
-    while b"the keeper has returned" not in guard.process.stderr.readline():
+    watchdog.say(remote.STILL_HERE)
+    while b"the keeper has returned" not in watchdog.process.stderr.readline():
         pass
-    guard.say(remote.END)
-    assert guard.end() == 0
+    watchdog.say(remote.END)
+    assert watchdog.end() == 0
 
 
 @pytest.mark.process
-def test_another_guard_takes_the_place_of_one_that_was_left(
-    tmp_path: Path, guards: list[Running]
+def test_another_watchdog_takes_the_place_of_one_that_was_left(
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(first := Running())
+    watchdogs.append(first := Running())
     before = first.begin(order_for(tmp_path))
     first.close()
-    guards.append(second := Running())
+    watchdogs.append(second := Running())
     order = msgspec.structs.replace(order_for(tmp_path), secrets=before, resume=True)
     after = second.begin(order)
     assert first.end() < 0
@@ -181,12 +183,12 @@ def test_another_guard_takes_the_place_of_one_that_was_left(
 
 @pytest.mark.process
 def test_who_withdraws_an_order_wants_no_controller_at_all(
-    tmp_path: Path, guards: list[Running]
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(first := Running())
+    watchdogs.append(first := Running())
     before = first.begin(order_for(tmp_path))
     first.close()
-    guards.append(second := Running())
+    watchdogs.append(second := Running())
     order = msgspec.structs.replace(order_for(tmp_path), secrets=before, resume=True)
     second.say(msgspec.json.encode(order) + b"\n" + remote.END)
     assert second.end() == 0
@@ -196,27 +198,27 @@ def test_who_withdraws_an_order_wants_no_controller_at_all(
 
 @pytest.mark.process
 def test_further_signals_do_not_make_a_stop_look_like_a_crash(
-    tmp_path: Path, guards: list[Running]
+    tmp_path: Path, watchdogs: list[Running]
 ) -> None:
-    guards.append(guard := Running())
-    guard.begin(order_for(tmp_path))
-    (controller,) = children_of(guard.process.pid)
+    watchdogs.append(watchdog := Running())
+    watchdog.begin(order_for(tmp_path))
+    (controller,) = children_of(watchdog.process.pid)
     with contextlib.suppress(psutil.NoSuchProcess):
         while True:
             controller.terminate()
             time.sleep(0.001)  # often enough to hit each stage of its end
-    assert guard.end() == 0
+    assert watchdog.end() == 0
 
 
 @pytest.mark.process
 @pytest.mark.parametrize("said", [b"", b"nonsense\n"], ids=["nothing", "nonsense"])
-def test_without_an_order_nothing_is_started(guards: list[Running], said: bytes) -> None:
-    guards.append(guard := Running())
-    assert guard.process.stdin is not None
-    guard.process.stdin.write(said)
-    guard.close()
-    assert guard.end() == 1
-    assert "! " in guard.log()
+def test_without_an_order_nothing_is_started(watchdogs: list[Running], said: bytes) -> None:
+    watchdogs.append(watchdog := Running())
+    assert watchdog.process.stdin is not None
+    watchdog.process.stdin.write(said)
+    watchdog.close()
+    assert watchdog.end() == 1
+    assert "! " in watchdog.log()
 
 
 def test_a_directory_that_others_can_enter_is_refused(tmp_path: Path) -> None:
