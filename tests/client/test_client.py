@@ -88,7 +88,7 @@ def test_a_notebook_shows_how_many_engines_have_come(
     monkeypatch.setattr("parallelz.client.engines.BAR_DELAY_S", 0.01)
     with pytest.raises(TimeoutError, match="3 engines not ready"):
         rc.wait_for_engines(3, timeout=0.2)
-    assert "2/3" in capsys.readouterr().err
+    assert "2/3" in capsys.readouterr().out
 
 
 def test_without_a_cluster_the_error_says_how_to_start_one(tmp_path: Path) -> None:
