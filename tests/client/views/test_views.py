@@ -467,8 +467,10 @@ def test_indices_are_evaluated_when_they_are_used(cluster: ThreadCluster, rc: Cl
 def test_maps_of_both_views(dv: DirectView, lv: LoadBalancedView) -> None:
     expected = [10, 21, 32]
     for view in (dv, lv):
-        assert view.map_sync(operator.add, range(10), []) == []
-        assert view.map(operator.add, [10, 20, 30], range(9), block=True) == expected
+        assert view.map_sync(operator.add, range(10), [], strict=False) == []
+        assert (
+            view.map(operator.add, [10, 20, 30], range(9), block=True, strict=False) == expected
+        )
         assert view.map_async(operator.add, [10, 20, 30], itertools.count()).get() == expected
         assert list(view.imap(operator.add, [10, 20, 30], range(3))) == expected
         with pytest.raises(ValueError, match="at least one"):
