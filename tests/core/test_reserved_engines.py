@@ -58,6 +58,14 @@ def test_an_engine_may_end_for_being_idle_after_its_actor_is_closed():
     assert not play.overview().engines[0].may_be_needed
 
 
+def test_an_actor_that_its_engine_has_reported_outlasts_the_failure_of_its_task():
+    play = Play(1)
+    number = call(play, 0, creates_actor=True)
+    play(ActorChanged(task(number), is_open=True), engine_session(0))
+    play.finish(number, "error")
+    assert play.overview().engines[0].state == "reserved"
+
+
 def test_a_failed_creation_reserves_nothing():
     play = Play(2)
     play.finish(call(play, 0, creates_actor=True), ok=False)

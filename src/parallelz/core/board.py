@@ -390,7 +390,7 @@ class Board:
         self.tasks.remove(batch)
         ok = status == "ok"
         if not ok and batch.is_direct:
-            self.roster.remove_actor(batch.id)  # if it was to create one
+            self.roster.stop_expecting_actor(batch.id)  # if it was to create one
         session_id, number, count = batch.session_id, batch.number, batch.count
         self.ended_counts[status] += count
         if (ended := self.ended.get(session_id)) is not None:

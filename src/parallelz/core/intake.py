@@ -103,7 +103,7 @@ class Intake:
             self._accept(task)
             # At once, or a long task could start there before the engine reports the actor.
             if event.options and event.options.creates_actor and task.state is READY:
-                self._roster.add_actor(task.id, self._roster.engines[engine_id])
+                self._roster.expect_actor(task.id, self._roster.engines[engine_id])
 
     def _accept(self, batch: Batch) -> None:
         self._board.ended[batch.session_id].arrive(batch.number + batch.count)

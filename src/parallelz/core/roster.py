@@ -211,6 +211,7 @@ class Roster:
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
         self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
         self.actors: dict[TaskId, Engine] = {}  # by the task that creates each
+        self._expected_actors: set[TaskId] = set()  # those that no engine has reported yet
         self.vacancies: list[Offer] = []  # only while there are actors
         self._reserved: frozenset[EngineId] = frozenset()  # the engines with actors
         # Having no engines is normal: an autoscaler starts them, or says why it cannot.
@@ -267,8 +268,20 @@ class Roster:
 
     # -- actors ----------------------------------------------------------------------------
 
+    def expect_actor(self, actor_id: TaskId, engine: Engine) -> None:
+        """Reserve an engine for an actor that a task is going to create."""
+        if actor_id not in self.actors:
+            self.add_actor(actor_id, engine)
+            self._expected_actors.add(actor_id)
+
+    def stop_expecting_actor(self, actor_id: TaskId) -> None:
+        """End that reservation, unless the engine has reported the actor."""
+        if actor_id in self._expected_actors:
+            self.remove_actor(actor_id)
+
     def add_actor(self, actor_id: TaskId, engine: Engine) -> None:
-        """Reserve an engine for an actor, unless that is known already."""
+        """Reserve an engine for an actor that it has, unless that is known already."""
+        self._expected_actors.discard(actor_id)
         if actor_id not in self.actors:
             self.actors[actor_id] = engine
             engine.actor_count += 1
@@ -277,6 +290,7 @@ class Roster:
 
     def remove_actor(self, actor_id: TaskId) -> None:
         """End the reservation for an actor, if there is one."""
+        self._expected_actors.discard(actor_id)
         if (engine := self.actors.pop(actor_id, None)) is None:
             return
         engine.actor_count -= 1
