@@ -62,7 +62,7 @@ def test_an_actor_that_its_engine_has_reported_outlasts_the_failure_of_its_task(
     play = Play(1)
     number = call(play, 0, creates_actor=True)
     play(ActorChanged(task(number), is_open=True), engine_session(0))
-    play.finish(number, "error")
+    play.finish(number, ok=False)
     assert play.overview().engines[0].state == "reserved"
 
 

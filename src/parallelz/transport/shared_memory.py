@@ -1,21 +1,21 @@
 """Memory that the processes on one host share: where it is, and how it is freed.
 
 Each cluster has a directory in an in-memory file system. Each process that shares something has
-a *pool* there, which is a directory, and each pool has *segments*, which are files::
+an *arena* there, which is a directory, and each arena has *segments*, which are files::
 
     /dev/shm/parallelz-<cluster>/<session>/<segment>
 
 No process has to announce its death. Locks (flock) belong to open files, and the kernel drops
 them with the process:
 
-* the owner of a pool holds an exclusive lock on its directory while it lives;
+* the owner of an arena holds an exclusive lock on its directory while it lives;
 * a reader of a segment holds a shared lock on it while anything refers to its mapping;
 * the owner reuses a segment when it gets the exclusive lock on it.
 
 Each segment counts how often it was written (its *generation*), and a reader names the
 generation that it means. So a reader may find that its data is gone, but never gets other data.
 
-The controller removes pools whose owner has died, and everything when it ends. If all processes
+The controller removes the arenas of dead owners, and everything when it ends. If all processes
 were killed at once, the next controller that starts removes what they left.
 """
 
@@ -166,7 +166,7 @@ class Leases:
 
     def _open(self, ref: SharedRef, *, wait: bool) -> Lease:
         if not ref.pool.isalnum():
-            raise LookupError(f"{ref.pool!r} is not the name of a pool")
+            raise LookupError(f"{ref.pool!r} is not the name of an arena")
         path = f"{self._directory}/{ref.pool}/{ref.segment}"  # several times as fast as Path
         try:
             return Lease(path, ref.generation, wait=wait)
@@ -201,8 +201,8 @@ class Sweeper:
     def sweep(self, is_alive: Callable[[str], bool] = lambda name: False) -> None:
         """Remove the segments of dead processes, except those that are still being read.
 
-        A pool must be found dead twice, because the last message of its owner may still be on
-        its way and name a segment. `is_alive` spares the test of pools whose owner is known.
+        An arena must be found dead twice, because the last message of its owner may still be on
+        its way and name a segment. `is_alive` spares the test of arenas whose owner is known.
         """
         dead: set[str] = set()
         for name in filterfalse(is_alive, _names_in(self._directory)):
@@ -243,13 +243,13 @@ def _locked(path: Path, *, is_file: bool = False) -> Iterator[bool]:
         os.close(fd)
 
 
-def _remove_unread(pool: Path) -> None:
-    for name in _names_in(pool):
-        with _locked(pool / name, is_file=True) as is_unread:
+def _remove_unread(arena: Path) -> None:
+    for name in _names_in(arena):
+        with _locked(arena / name, is_file=True) as is_unread:
             if is_unread:
-                (pool / name).unlink()
+                (arena / name).unlink()
     with contextlib.suppress(OSError):  # a segment in it is still being read
-        pool.rmdir()
+        arena.rmdir()
 
 
 def _remove_old(directory: Path) -> None:
