@@ -89,7 +89,8 @@ def test_a_block_that_fails_does_not_wait_for_its_tasks(profile_dir: Path) -> No
         raise ZeroDivisionError
     end = "the cluster of this client was stopped before all results had arrived"
     assert repr(result) == f"<AsyncMapResult(sleep): {end}, 1 of 2 done>"
-    for ask in (result.get, lambda: result[0]):
+    assert result[0] is None
+    for ask in (result.get, lambda: result[1]):
         with pytest.raises(ClientClosed, match=end):
             ask()
 
