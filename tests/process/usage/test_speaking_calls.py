@@ -13,6 +13,8 @@ from helpers_gate import wait_at
 
 from parallelz import CompositeError
 from parallelz.client.results import call_display, progress
+from parallelz.serialize.modules.program_settings import _SETTINGS
+from parallelz.system.output import log_relay
 
 pytestmark = pytest.mark.process
 
@@ -53,12 +55,15 @@ def test_a_line_appears_whole_and_once_while_its_task_runs(lv, gate, monkeypatch
     assert lines == ["first line", "second line"]
 
 
-def test_log_records_appear_once_while_their_task_runs(lv, gate):
+def test_log_records_appear_once_while_their_task_runs(lv, gate, monkeypatch):
     def work(path):
         logging.getLogger("solver").warning("begun")
         wait_at(path)
         logging.getLogger("solver").warning("done")
 
+    # The other tests keep pytest's handlers from engines.
+    setting = _SETTINGS["logging"]._replace(read=lambda _: log_relay.wanted_levels())
+    monkeypatch.setitem(_SETTINGS, "logging", setting)
     logger, handler = logging.getLogger("solver"), logging.StreamHandler(Reader("begun", gate))
     logger.addHandler(handler)
     try:
