@@ -13,6 +13,8 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
+from parallelz.system.python import internals
+
 Record = dict[str, Any]
 """The attributes of a `logging.LogRecord`, as text and numbers."""
 
@@ -62,7 +64,7 @@ def wanted_levels() -> Wanted | None:
 def watch() -> Sequence[Callable[[], object]]:
     """Return functions whose values differ if `wanted_levels` may have changed."""
     root: Any = logging.root
-    all_handlers = getattr(logging, "_handlerList", root.handlers)
+    all_handlers = internals.all_log_handlers()
     # Each `setLevel` empties the cache of all loggers.
     levels = functools.partial(root._cache.get, None)
     root._cache.setdefault(None, object())

@@ -89,7 +89,7 @@ def _free_loop() -> Iterator[tuple[AbstractEventLoop, Run]]:
     """Yield a loop that this thread can wait for, and the function that runs it."""
     import asyncio  # slow, and most engines never need it
 
-    if asyncio._get_running_loop() is None:
+    if not _is_loop_running():
         loop = _lasting_loop(os.getpid())
         yield loop, loop.run_forever
     else:  # a coroutine blocks in `get()`, and has lent its engine to this task
@@ -113,3 +113,13 @@ def _run_in_thread(loop: AbstractEventLoop) -> None:
         except BaseException:
             loop.call_soon_threadsafe(loop.stop)
             raise
+
+
+def _is_loop_running() -> bool:
+    import asyncio
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

@@ -182,6 +182,13 @@ def raw_environment() -> Mapping[Any, Any]:
     return getattr(os.environ, "_data", os.environ)
 
 
+def all_log_handlers() -> list[Any]:
+    """Return the list that has an entry for each log handler. Fallback: those of the root."""
+    import logging
+
+    return getattr(logging, "_handlerList", logging.root.handlers)
+
+
 # -- subprocess ------------------------------------------------------------------------
 
 
