@@ -382,11 +382,11 @@ def test_a_progress_bar_writes_few_lines_where_there_is_no_terminal(
         engine.hold()
     lv.map_async(str, range(4)).wait_interactive(0.01, timeout=0.5)
     lines = capsys.readouterr().err.splitlines()
-    assert ["0/4" in line for line in lines] == [True]  # at the end
+    assert ["0/4" in line for line in lines] == [True, True]  # at the start and at the end
     monkeypatch.setattr(progress, "LINE_PERIOD_S", 0.0)
     with progress.Bar(3, "task") as bar:
         for bar.done in (1, 1, 2, 3):
             bar._logged_s -= 3600
             bar.show()
     shown = re.findall(r"\d/3", capsys.readouterr().err)
-    assert shown == ["1/3", "2/3", "3/3", "3/3"]
+    assert shown == ["0/3", "1/3", "2/3", "3/3", "3/3"]

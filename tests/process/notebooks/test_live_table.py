@@ -70,5 +70,5 @@ def test_without_anywidget_there_is_a_table_that_does_not_change(
 ) -> None:
     monkeypatch.setitem(sys.modules, "anywidget", None)
     monkeypatch.delitem(sys.modules, "parallelz.client.live_table", raising=False)
-    with pytest.warns(UserWarning, match=r"parallelz\[notebook\]"):
+    with pytest.warns(UserWarning, match="pip install anywidget"):
         assert rc.widget() is rc

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import math
 import sys
 import textwrap
 import time
@@ -60,8 +61,8 @@ class Bar:
         self.has_failed = False
         self._total, self._unit, self._label = total, unit, label
         self._lines = live_lines()
-        self._began_s = self._logged_s = time.monotonic()
-        self._logged = (done, False)  # the count, and whether there was a reason
+        self._began_s, self._logged_s = time.monotonic(), -math.inf
+        self._logged = (-1, False)  # the count, and whether there was a reason
 
     def __enter__(self) -> Self:
         self.show()
