@@ -17,6 +17,7 @@ from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.program_settings import is_of_engine
 from parallelz.serialize.modules.script import script_texts
+from parallelz.system.processes.process_groups import IS_POSIX
 from parallelz.system.python import internals
 
 DIRECTORY, VARIABLES = "directory", "variables"
@@ -118,7 +119,7 @@ def _named(variables: set[str], function: object, module_count: int) -> list[str
     texts = [*script_texts(), *(sources[name].text or "" for name in older)]
     texts += (k for each in _functions_of(function) for k in facts_of(each.__code__).texts)
     text = "\n".join(texts)
-    flags = re.IGNORECASE if os.name == "nt" else re.NOFLAG
+    flags = re.NOFLAG if IS_POSIX else re.IGNORECASE
     return sorted(
         name
         for name in variables - _OF_CLIENT

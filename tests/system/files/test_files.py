@@ -97,7 +97,8 @@ def test_locks_belong_to_open_files_and_hinder_no_reader(path, try_lock, unlock,
 @pytest.mark.process
 def test_a_lock_ends_with_its_process(path):
     code = (
-        "import sys; from parallelz.system import file_locks, files;"
+        "import sys; from parallelz.system import files;"
+        "from parallelz.system.files import file_locks;"
         "file_locks.lock(files.open_fd(sys.argv[1], 0)); print(flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
