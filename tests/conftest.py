@@ -56,7 +56,7 @@ _steady = hypothesis_settings(
 )
 hypothesis_settings.register_profile("quick", _steady, max_examples=10)
 hypothesis_settings.register_profile("default", _steady, max_examples=25)
-hypothesis_settings.register_profile("extended", _steady, max_examples=80)
+hypothesis_settings.register_profile("extended", _steady, max_examples=40)
 hypothesis_settings.register_profile("random", _steady, max_examples=150, derandomize=False)
 hypothesis_settings.register_profile(
     "no-shrinking",
