@@ -157,7 +157,7 @@ def test_a_job_that_cannot_write_its_log_names_the_profile(here: dict[str, Any])
 def test_a_failing_setup_of_a_controller_is_reported(
     centre: Centre, here: dict[str, Any], launcher: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.client.wire.pump.NOTICE_DELAY_S", 600.0)  # or it may be logged
+    monkeypatch.setattr("parallelz.client.wire.pump.NOTICE_DELAY_S", 600.0)  # not logged
     options = {"setup": "no-such-program\ntrue"} | ({"host": HOST} if launcher == "ssh" else {})
     cluster = Cluster(
         profile_dir=here["profile_dir"],
