@@ -32,8 +32,8 @@ def use_views(rc: Client, dv: DirectView, lv: LoadBalancedView) -> None:
     dv[0] = 1  # error: index
     dv.apply_sync("abs", -1)  # error: arg-type
     dv.scatter("a", 7)  # error: arg-type
-    lv.map_sync(abs, 7)  # error: arg-type
-    lv.map_async(abs, [1], chunksize="all")  # error: arg-type
+    lv.map_sync(abs, 7)  # error: call-overload
+    lv.map_async(abs, [1], chunksize="all")  # error: call-overload
     lv.retries = "many"  # error: assignment
     lv.labels = 7  # error: assignment
     lv.reduce(str.upper, ["a", "b"])  # error: arg-type
@@ -42,7 +42,7 @@ def use_views(rc: Client, dv: DirectView, lv: LoadBalancedView) -> None:
 
 
 def use_results(ar: AsyncResult) -> None:
-    ar.get("soon")  # error: arg-type
+    ar.get("soon")  # error: call-overload
     ar.add_done_callback(print, 1)  # error: call-arg
     ar.wait_interactive(timeout="long")  # error: arg-type
     ar.display_outputs("colour")  # error: arg-type
