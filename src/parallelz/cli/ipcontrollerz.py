@@ -60,15 +60,20 @@ def build_parser() -> common.Parser:
 
 def run(args: argparse.Namespace) -> int:
     """Run a controller until it is told to end."""
+    profile_dir = common.chosen_profile_dir(args)
+    streams.outlive_readers()
+    return (
+        _run_launched(args, profile_dir) if args.socket_dir else _run_alone(args, profile_dir)
+    )
+
+
+def _run_alone(args: argparse.Namespace, profile_dir: Path) -> int:
+    """Create the files of a cluster, and run its controller."""
     from parallelz.launch import cluster_file
     from parallelz.launch.cluster_file import LaunchedFacts
     from parallelz.launch.config.options import controller_options, with_arguments
     from parallelz.launch.local.engines import keep_previous
 
-    profile_dir = common.chosen_profile_dir(args)
-    streams.outlive_readers()
-    if args.socket_dir:
-        return _run_launched(args, profile_dir)
     configuration = with_arguments(configured.read(args), common.arguments(args))
     options = controller_options(configuration)
     common.end_on_signals()  # until the controller handles signals itself

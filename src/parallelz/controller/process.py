@@ -1,4 +1,4 @@
-"""The process of the controller: its arguments, log, signals and recorder."""
+"""The process of the controller: its arguments, log and recorder."""
 
 from __future__ import annotations
 
@@ -9,43 +9,29 @@ import importlib
 import json
 import logging
 import os
-import random
-import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
-from pathlib import Path
+from contextlib import suppress
 
 import msgspec
 
 from parallelz import settings
-from parallelz.controller.controller import Controller
-from parallelz.controller.history.recording import Recording
-from parallelz.controller.memory import reuse_memory
 from parallelz.controller.options import ControllerOptions, controller_parser
 from parallelz.core.placement import Room, scheme_named
-from parallelz.core.scheduler import Scheduler
 from parallelz.errors import ClusterError
 from parallelz.options.history import HistoryOptions, to_store
 from parallelz.options.option import as_arguments, from_json
 from parallelz.options.scheduler import UnknownScheme
-from parallelz.store.argument_files import ArgumentFiles
 from parallelz.system.files.descriptors import allow_open_files
 from parallelz.system.output.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
 from parallelz.system.processes import children
 from parallelz.system.processes.commands import module_command
-from parallelz.system.processes.job_control import write_to_stderr_of
-from parallelz.system.processes.process_signals import receive_signals, wake_for_signals
 from parallelz.transport.security import (
     ClusterSecrets,
     read_secrets,
     read_secrets_file,
     runtime_dir_of,
 )
-from parallelz.transport.sockets import term_context
-
-logger = logging.getLogger(__name__)
 
 GC_THRESHOLDS = (100_000, 50, 100)  # there are many live tasks, but no reference cycles
 
@@ -54,7 +40,7 @@ def run(args: argparse.Namespace) -> int:
     """Run a controller with the arguments of `controller_parser`; return the exit status."""
     options = from_json(args.options, ControllerOptions)
     try:
-        find_scheme(options.scheduler.scheme)
+        scheme = find_scheme(options.scheduler.scheme)
         to_store(options.history.store)
     except ClusterError as error:
         sys.stderr.write(f"ipcontrollerz: {error}\n")
@@ -72,76 +58,12 @@ def run(args: argparse.Namespace) -> int:
         sys.stderr.write("ipcontrollerz: the cluster was stopped, and another one started\n")
         return 1
     allow_open_files()  # each connection is one
-    return _serve(args, options, secrets)
-
-
-def _serve(
-    args: argparse.Namespace, options: ControllerOptions, secrets: ClusterSecrets
-) -> int:
-    starter = _recorder_starter(args, options.history, secrets)
-    recording = Recording(
-        starter,
-        limits=options.limits,
-        bytes_max=options.history.bytes_max,
-        argument_files=_argument_files(args, options.history),
-    )
-    # Number runs by the time, so that those after a restart differ from earlier ones.
-    first_run = int(time.time() * 1000) if args.resume else 0
-    scheme = find_scheme(options.scheduler.scheme)
-    scheduler = Scheduler(scheme, options.scheduler.hwm, random.randrange, first_run)
-    scheduler.roster.starts_on_demand = options.scheduler.starts_on_demand
-    shared_memory = secrets.infos["client"].shared_memory
-    controller = Controller(
-        secrets,
-        recording,
-        args.parent_pid,
-        scheduler=scheduler,
-        resume=args.resume,
-        shared_memory=Path(shared_memory) if shared_memory else None,
-        limits=options.limits,
-    )
-    controller.pauses.tell_stopped = write_to_stderr_of
-    stop_signals = (signal.SIGTERM, signal.SIGINT)
-    for signum in stop_signals:
-        signal.signal(signum, lambda number, _frame: controller.stop(_reason_for(number)))
-    # A stop waits for the recorder's exit, which comes a little after its last message.
-    wake_for_signals(controller.wake)
-    receive_signals()
-    logger.info("= listens on %s", ", ".join(secrets.bind_urls))
-    if args.ready_fd is not None:
-        with open(children.inherited_file(args.ready_fd), "wb") as ready:
-            ready.write(b"ready\n")
-    recording.start_recorder()  # while the engines start, because a stop would wait for it
-    gc.freeze()  # imported objects live as long as the process, so never search them
     gc.set_threshold(*GC_THRESHOLDS)
-    reuse_memory()
-    try:
-        controller.run()
-    except Exception:
-        logger.exception("! the controller failed")
-        raise
-    finally:
-        wake_for_signals(None)
-        controller.close()
-        term_context()
-        # Python removes handlers as it exits, so a second signal would change the exit status.
-        for signum in stop_signals:
-            signal.signal(signum, signal.SIG_IGN)
-    return 0
+    has_history = options.history.store != "none"
+    starter = RecorderStarter(args, options.history, secrets) if has_history else None
+    from parallelz.controller.serving import serve  # while the recorder imports its modules
 
-
-def _argument_files(args: argparse.Namespace, history: HistoryOptions) -> ArgumentFiles | None:
-    """Return where large arguments outlive this controller, if its tasks do."""
-    if history.store in ("none", "memory"):
-        return None
-    files = ArgumentFiles(settings.arguments_dir(args.profile_dir, args.cluster_id))
-    if not args.resume:
-        files.clear()  # the tasks of a cluster that was killed end when it starts again
-    return files
-
-
-def _reason_for(signum: int) -> str:
-    return f"it was stopped by {signal.Signals(signum).name}"
+    return serve(args, options, secrets, scheme, starter)
 
 
 def run_key(secrets: ClusterSecrets) -> str:
@@ -184,24 +106,34 @@ def recorder_command(
     ]
 
 
-def _recorder_starter(
-    args: argparse.Namespace, history: HistoryOptions, secrets: ClusterSecrets
-) -> Callable[[], subprocess.Popen[bytes]] | None:
-    if history.store == "none":
-        return None
-    command = recorder_command(args, history, secrets)
-    info = json.dumps(msgspec.to_builtins(secrets.infos["recorder"])).encode()
+class RecorderStarter:
+    """Returns a new recorder for each call.
 
-    def start() -> subprocess.Popen[bytes]:
+    The first one starts at once, because the stop of a short run would wait for its imports.
+    """
+
+    def __init__(
+        self, args: argparse.Namespace, history: HistoryOptions, secrets: ClusterSecrets
+    ) -> None:
+        self._command = recorder_command(args, history, secrets)
+        self._info = json.dumps(msgspec.to_builtins(secrets.infos["recorder"])).encode()
+        self._first: subprocess.Popen[bytes] | None = None
+        with suppress(OSError):  # the first call tries again, and its caller reports the error
+            self._first = self._start()
+
+    def __call__(self) -> subprocess.Popen[bytes]:
+        """Return a recorder that nobody has got yet."""
+        first, self._first = self._first, None
+        return first or self._start()
+
+    def _start(self) -> subprocess.Popen[bytes]:
         # In a new session, so that Ctrl-C in a terminal does not reach it before the
         # controller.
         process = children.start(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, apart="session"
+            self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, apart="session"
         )
-        children.give_input(process, info)
+        children.give_input(process, self._info)
         return process
-
-    return start
 
 
 if __name__ == "__main__":
