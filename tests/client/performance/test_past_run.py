@@ -194,3 +194,11 @@ def test_a_report_can_go_to_the_home_directory(run, tmp_path, monkeypatch):
     monkeypatch.setenv(HOME, str(tmp_path))
     write_report(run, "~/run.html")
     assert (tmp_path / "run.html").exists()
+
+
+def test_the_report_names_loaded_packages_by_their_distributions(run, tmp_path):
+    import zmq
+
+    page = write_report(run, tmp_path / "run.html", [], is_own=True).read_text("utf-8")
+    assert f"msgspec {msgspec.__version__}" in page
+    assert f"pyzmq {zmq.__version__}" in page

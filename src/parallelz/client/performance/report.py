@@ -9,8 +9,10 @@ import math
 import os
 import platform
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from operator import attrgetter
 from pathlib import Path
 
 from parallelz.client.performance.files import file_for, html_page
@@ -23,6 +25,7 @@ from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
+from parallelz.system.python.packages import canonical_name, package_listing, versions_in
 
 ROWS_COUNT_MAX = 50
 SLOWEST_COUNT = 10
@@ -53,6 +56,8 @@ SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to ru
 BUSY_MIN = 0.7  # with less, the engines are not the bottleneck
 TAIL_MIN = 0.2  # of the whole time, in which most engines had nothing left to do
 SENDING_MIN = 0.2  # of the running time
+
+_ran_s = attrgetter("ran_s")
 
 
 def write_report(
@@ -102,7 +107,7 @@ def _parts(run: PastRun, engines: Iterable[EngineInfo], *, is_own: bool) -> Iter
         yield f"<h2>Failures</h2>{_table(map(_failure_row, run.failures))}"
     if run.tasks:
         yield f"<h2>Functions</h2>{_table(_function_rows(run))}"
-        slowest = heapq.nlargest(SLOWEST_COUNT, run.tasks, key=lambda task: task.ran_s)
+        slowest = heapq.nlargest(SLOWEST_COUNT, run.tasks, key=_ran_s)
         yield f"<h2>Longest tasks</h2>{_table(map(_task_row, slowest))}"
         yield f"<h2>Engines</h2>{_table(_engine_rows(run))}"
     yield f"<h2>Versions</h2>{_table(_version_rows(engines, is_own=is_own))}"
@@ -177,22 +182,27 @@ def _function_rows(run: PastRun) -> Iterator[dict[str, object]]:
     groups: dict[str, list[PastTask]] = {}
     for task in run.tasks:
         groups.setdefault(task.function, []).append(task)
-    total_s = {name: sum(task.ran_s for task in found) for name, found in groups.items()}
+    total_s = {name: sum(map(_ran_s, found)) for name, found in groups.items()}
+    failed_counts = Counter(task.function for task in _failed(run))
     for name in sorted(groups, key=lambda name: (-total_s[name], name)):
         found = groups[name]
-        spans_s = sorted(task.ran_s for task in found)
+        spans_s = sorted(map(_ran_s, found))
         waited_s = sum(task.started_s - task.submitted_s for task in found) / len(found)
         yield {
             "function": name,
             "tasks": f"{len(found):,}",
-            "failed": f"{sum(is_failure(task.status) for task in found):,}",
-            "total": span_text(sum(spans_s)),
+            "failed": f"{failed_counts[name]:,}",
+            "total": span_text(total_s[name]),
             "median": runtime_text(spans_s[len(spans_s) // 2]),
             "longest": runtime_text(spans_s[-1]),
             "waited on average": span_text(waited_s),
             "arguments": size_text(sum(task.argument_bytes for task in found)),
             "results": size_text(sum(task.result_bytes for task in found)),
         }
+
+
+def _failed(run: PastRun) -> list[PastTask]:
+    return [task for task in run.tasks if is_failure(task.status)] if run.failures else []
 
 
 def _task_row(task: PastTask) -> dict[str, object]:
@@ -254,14 +264,15 @@ def _version_rows(
 
 
 def _loaded_packages() -> str:
-    loaded = {name.partition(".")[0] for name in list(sys.modules)}
-    packages = {
-        distribution: importlib.metadata.version(distribution)
-        for name, distributions in importlib.metadata.packages_distributions().items()
-        if name in loaded
-        for distribution in distributions
-    }
-    return ", ".join(f"{name} {packages[name]}" for name in sorted(packages, key=str.lower))
+    versions = versions_in(package_listing())
+    tops = {name.partition(".")[0] for name in list(sys.modules) if not name.startswith("_")}
+    loaded = tops - sys.stdlib_module_names
+    names = {*map(canonical_name, loaded)}
+    # Such as sklearn. Finding its distribution means reading the list of files of each one.
+    if others := [each for each in loaded if canonical_name(each) not in versions]:
+        owners = importlib.metadata.packages_distributions()
+        names |= {canonical_name(name) for each in others for name in owners.get(each, ())}
+    return ", ".join(f"{name} {versions[name]}" for name in sorted(names & versions.keys()))
 
 
 def _table(rows: Iterable[Mapping[str, object]]) -> str:
@@ -275,12 +286,12 @@ def _table(rows: Iterable[Mapping[str, object]]) -> str:
 def busy_share(run: PastRun) -> float:
     """Return which share of their time in the cluster the engines ran tasks."""
     whole_s = sum(each.within_s(run.start_s, run.end_s) for each in run.engines.values())
-    return min(sum(task.ran_s for task in run.tasks) / whole_s, 1.0) if whole_s else 0.0
+    return min(sum(map(_ran_s, run.tasks)) / whole_s, 1.0) if whole_s else 0.0
 
 
 def findings(run: PastRun) -> Iterator[str]:
     """Yield a sentence for each thing that made a run with tasks longer than necessary."""
-    span_s, run_s = run.end_s - run.start_s, sum(task.ran_s for task in run.tasks)
+    span_s, run_s = run.end_s - run.start_s, sum(map(_ran_s, run.tasks))
     mean_s = run_s / len(run.tasks)
     is_busy = busy_share(run) >= BUSY_MIN
     if mean_s < SHORT_S and not is_busy:
@@ -306,22 +317,20 @@ def findings(run: PastRun) -> Iterator[str]:
             "Sending large arguments and results took long compared with running the tasks."
             " Keep large data on the engines, or let the tasks read and write files."
         )
-    failed_s = sum(task.ran_s for task in run.tasks if is_failure(task.status))
+    failed_s = sum(map(_ran_s, _failed(run)))
     if failed_s > TAIL_MIN * run_s:
         yield f"{failed_s / run_s:.0%} of the time went into tasks that failed."
 
 
 def _tail(run: PastRun) -> tuple[float, PastTask]:
     """Return when half of the engines had ended their last task, and the last task of all."""
-    last: dict[object, float] = {}
-    for task in run.tasks:
-        last[task.engine] = max(last.get(task.engine, 0.0), task.completed_s)
-    latest = max(run.tasks, key=lambda task: task.completed_s)
+    by_end = sorted(run.tasks, key=attrgetter("completed_s"))
+    last = {task.engine: task.completed_s for task in by_end}
     # An engine that has left is not waiting for work.
     ends_s = sorted(
         last[e] for e, present in run.engines.items() if present.left_s >= run.end_s
     )
-    return ends_s[(len(ends_s) - 1) // 2] if len(ends_s) > 1 else run.end_s, latest
+    return ends_s[(len(ends_s) - 1) // 2] if len(ends_s) > 1 else run.end_s, by_end[-1]
 
 
 def write_client_report(
