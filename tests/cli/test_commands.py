@@ -323,6 +323,7 @@ def test_a_port_that_is_taken_is_told_in_one_line(shell: Shell) -> None:
             assert said in ran.stderr
             assert "Traceback" not in ran.stderr
     assert list((shell.profile_dir / "security").iterdir()) == []
+    assert list(shell.profile_dir.glob("*.sqlite*")) == []
 
 
 @pytest.mark.extended

@@ -110,6 +110,7 @@ class RecorderStarter:
     """Returns a new recorder for each call.
 
     The first one starts at once, because the stop of a short run would wait for its imports.
+    It waits for its input, so a controller that cannot start changes no history.
     """
 
     def __init__(
@@ -123,17 +124,16 @@ class RecorderStarter:
 
     def __call__(self) -> subprocess.Popen[bytes]:
         """Return a recorder that nobody has got yet."""
-        first, self._first = self._first, None
-        return first or self._start()
+        process, self._first = self._first or self._start(), None
+        children.give_input(process, self._info)
+        return process
 
     def _start(self) -> subprocess.Popen[bytes]:
         # In a new session, so that Ctrl-C in a terminal does not reach it before the
         # controller.
-        process = children.start(
+        return children.start(
             self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, apart="session"
         )
-        children.give_input(process, self._info)
-        return process
 
 
 if __name__ == "__main__":

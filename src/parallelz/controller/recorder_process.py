@@ -62,12 +62,14 @@ def main(argv: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _end_with_parent()
     args = build_parser().parse_args(argv)
+    if not (given := sys.stdin.buffer.read()):
+        return 0  # the controller has not got as far as listening
+    info = ConnectionInfo.decode(given)
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     if args.log_file is not None:
         copy_log(args.log_file)
     else:
         treat_stderr_as_log()
-    info = ConnectionInfo.decode(sys.stdin.buffer.read())
     options = from_json(args.options, HistoryOptions)
     run = Run(args.run, f"{_host_name(options.store, args.path)}:{args.cluster}")
     recorder = Recorder(
