@@ -39,7 +39,7 @@ def test_a_new_directory_is_reported_once(call, tmp_path):
     assert call() == []
     with contextlib.chdir(tmp_path):
         (text,) = call()
-    assert f"to {tmp_path}, but the engines keep theirs, so abs may" in text
+    assert f"to {tmp_path}, but the engines keep theirs, so the function abs may" in text
     assert call() == []
 
 

@@ -94,9 +94,10 @@ class Surroundings:
                 self._warned.add(DIRECTORY)
                 yield (
                     f"your program has changed its working directory from {before} to {now},"
-                    f" but the engines keep theirs, so {name} may read or overwrite other files"
-                    " than you expect. Pass absolute paths, create the cluster or Pool later,"
-                    " or call rc.add_initializer(os.chdir, os.getcwd()) after each change"
+                    f" but the engines keep theirs, so the function {name} may read or"
+                    " overwrite other files than you expect. Pass absolute paths, or create the"
+                    " cluster or Pool later. With a Client, you can also call"
+                    " rc.add_initializer(os.chdir, os.getcwd()) after each change"
                 )
         if internals.raw_environment() != self._raw:
             earlier = self._variables
@@ -106,9 +107,9 @@ class Surroundings:
                 self._warned.add(VARIABLES)
                 yield (
                     f"your program has changed the environment variable {' and '.join(named)},"
-                    f" but the engines keep theirs, so {name} does not see the change. Pass the"
-                    " value as an argument, create the cluster or Pool later, or set it in an"
-                    " initializer: rc.add_initializer(f)"
+                    f" but the engines keep theirs, so the function {name} does not see the"
+                    " change. Pass the value as an argument, or create the cluster or Pool"
+                    " later. With a Client, you can also set it in rc.add_initializer(f)"
                 )
 
 
