@@ -265,14 +265,20 @@ def _version_rows(
 
 def _loaded_packages() -> str:
     versions = versions_in(package_listing())
-    tops = {name.partition(".")[0] for name in list(sys.modules) if not name.startswith("_")}
-    loaded = tops - sys.stdlib_module_names
+    loaded = [name for name, module in dict(sys.modules).items() if _is_package(name, module)]
     names = {*map(canonical_name, loaded)}
     # Such as sklearn. Finding its distribution means reading the list of files of each one.
     if others := [each for each in loaded if canonical_name(each) not in versions]:
         owners = importlib.metadata.packages_distributions()
         names |= {canonical_name(name) for each in others for name in owners.get(each, ())}
     return ", ".join(f"{name} {versions[name]}" for name in sorted(names & versions.keys()))
+
+
+def _is_package(name: str, module: object) -> bool:
+    """Return whether a module is public, at the top level, and from an installed package."""
+    if "." in name or name.startswith("_"):
+        return False
+    return "-packages" in str(getattr(module, "__spec__", None))  # which shows its folder
 
 
 def _table(rows: Iterable[Mapping[str, object]]) -> str:
