@@ -51,7 +51,7 @@ class SharedMemory:
         if not envelope.shared:
             return frames
         for _, ref in envelope.shared:
-            if ref.pool != source:
+            if ref.arena != source:
                 raise msgspec.ValidationError("it names shared memory that is not its own")
         buffers = with_shared(frames, envelope.shared, self._hold)
         if type(envelope.messages[-1] if envelope.messages else None) is BatchFinished:

@@ -39,7 +39,7 @@ HUGE_PAGE_BYTES = 2 * 1024 * 1024
 class SharedRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The position of a buffer in shared memory."""
 
-    pool: str  # the session that owns the memory
+    arena: str  # named after the session that owns it
     segment: int
     generation: int  # of the content, because segments are reused
     offset: int

@@ -5,7 +5,7 @@ task ends later. So records stay in the journal during bursts of work, until not
 for `QUIET_S`, the oldest record is `AGE_S` old, or there are too many. Under heavy load, they
 may become `BUSY_AGE_S` old, because writing their rows would slow down the tasks.
 
-The items of maps that wait in files are limited by `room.Room.journal_bytes`.
+The items of maps that wait in files are limited by `disk_budget.DiskBudget.journal_bytes`.
 """
 
 from __future__ import annotations

@@ -53,6 +53,7 @@ from parallelz.protocol.messages import (
     StoreTrouble,
 )
 from parallelz.store import record
+from parallelz.store.disk_budget import DiskBudget
 from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
     FOLDED_BYTES_MAX,
@@ -65,7 +66,6 @@ from parallelz.store.folding import (
 from parallelz.store.interface import DamageError, RecordError, Run, Store, StoreError
 from parallelz.store.query import QueryError
 from parallelz.store.record import Record
-from parallelz.store.room import Room
 from parallelz.store.time_limit import TimeLimit
 
 logger = logging.getLogger(__name__)
@@ -116,7 +116,7 @@ class Recorder:
         self._store: Store | None = None
         self._kept: list[Unwritten] = []
         self._rest_s = math.inf  # when to let the store rest
-        self._room = Room.within(limits.bytes_max)
+        self._budget = DiskBudget.within(limits.bytes_max)
         self._added_bytes = 0  # since the limits were checked for that reason
         self._folding = Folding()
         self._trouble: str | None = None  # the current error of the database
@@ -215,7 +215,7 @@ class Recorder:
                 self._store = self._opened()
             if self._trouble is not None:
                 self._store.apply([])  # tests whether the database works again
-            step_bytes = min(self._room.step_bytes, self._store.written_bytes_max)
+            step_bytes = min(self._budget.step_bytes, self._store.written_bytes_max)
             while self._kept:
                 count = _fitting_count(self._kept, step_bytes)
                 self._keep(self._store, self._kept[:count], now_s)
@@ -262,11 +262,11 @@ class Recorder:
         return not frames or (store.journals_frames and not any(map(is_gone, frames)))
 
     def _make_room(self, store: Store, now_s: float) -> None:
-        """Keep the history near its limits while much arrives; see `room`."""
-        while self._folding.frames_bytes > self._room.journal_bytes:
+        """Keep the history near its limits while much arrives; see `disk_budget`."""
+        while self._folding.frames_bytes > self._budget.journal_bytes:
             self._hurry(store, now_s)
             self._fold(store, self._urgent_bytes)
-        if self._added_bytes >= self._room.step_bytes:
+        if self._added_bytes >= self._budget.step_bytes:
             self._added_bytes, self._cull_s = 0, now_s
             for _ in range(CULL_STEPS_MAX):
                 self._cull(store, now_s)
@@ -281,7 +281,7 @@ class Recorder:
     @property
     def _urgent_bytes(self) -> int:
         """How much of the journal to fold at once if somebody waits for it."""
-        return min(self._room.step_bytes, URGENT_BYTES_MAX)
+        return min(self._budget.step_bytes, URGENT_BYTES_MAX)
 
     def _hurry(self, store: Store, now_s: float) -> None:
         if store.has_journal:
@@ -328,7 +328,7 @@ class Recorder:
             raise
         if limits.bytes_max is None and self._limits.bytes_max is not None:
             logger.info("= the history keeps having no size limit; history_max_bytes sets one")
-        self._limits, self._room = limits, Room.within(limits.bytes_max)
+        self._limits, self._budget = limits, DiskBudget.within(limits.bytes_max)
         if count:
             logger.warning("! marked %d unfinished tasks of earlier runs as lost", count)
         return store

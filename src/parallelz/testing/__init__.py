@@ -1,1 +1,1 @@
-"""Keeps the command of f510ac2 for the simulation, which is now in ``tests/simulation``."""
+"""Keeps the first release's command for the simulation, which is in ``tests/simulation``."""

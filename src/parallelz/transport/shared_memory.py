@@ -151,7 +151,7 @@ class Leases:
         BlockingIOError
             Without `wait`, if no file can be opened now.
         """
-        key = (ref.pool, ref.segment, ref.generation)
+        key = (ref.arena, ref.segment, ref.generation)
         if (lease := self._leases.get(key)) is not None:
             return lease.shared(ref)
         try:
@@ -165,9 +165,9 @@ class Leases:
         return buffer
 
     def _open(self, ref: SharedRef, *, wait: bool) -> Lease:
-        if not ref.pool.isalnum():
-            raise LookupError(f"{ref.pool!r} is not the name of an arena")
-        path = f"{self._directory}/{ref.pool}/{ref.segment}"  # several times as fast as Path
+        if not ref.arena.isalnum():
+            raise LookupError(f"{ref.arena!r} is not the name of an arena")
+        path = f"{self._directory}/{ref.arena}/{ref.segment}"  # several times as fast as Path
         try:
             return Lease(path, ref.generation, wait=wait)
         except OSError as error:

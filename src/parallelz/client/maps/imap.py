@@ -5,8 +5,8 @@ tasks. Three fronts decide when to read and what an error does. Each has its own
 tasks, because a task leaves it at a different time:
 
 * `LazyMapIterator` counts a task until its result is taken, which limits memory.
-* `pool.jobs.PoolIterator` counts it until it finishes, because a pool runs all tasks even if
-  nobody takes a result.
+* `view_pool.jobs.PoolIterator` counts it until it finishes, because a pool runs all tasks
+  even if nobody takes a result.
 * `executors.executor.ExecutorMaps` counts it until its result is taken, but tracks it until it
   finishes, because ``shutdown`` also waits for maps that were dropped.
 """

@@ -1,7 +1,7 @@
 """Large data on the hosts of engines: puts the controller's parts for it together.
 
 Read `core.locations` first. `transfers` moves the bytes, `staging` lets tasks wait for them,
-`inputs` and `owners` hold them for tasks and clients, `lineage` replaces lost ones, `room`
+`inputs` and `owners` hold them for tasks and clients, `lineage` replaces lost ones, `space`
 relieves full hosts, and `hand_over` saves the values of hosts that leave.
 """
 
@@ -14,7 +14,7 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.host_data.hand_over import HandOver
 from parallelz.controller.host_data.inputs import Inputs
 from parallelz.controller.host_data.lineage import Lineage
-from parallelz.controller.host_data.room import Room
+from parallelz.controller.host_data.space import HostSpace
 from parallelz.controller.host_data.staging import Stage, Staging
 from parallelz.controller.host_data.transfers import TransferMessage, Transfers
 from parallelz.controller.links.sessions import Session, Sessions
@@ -78,7 +78,7 @@ class HostData:
             sessions, transfers, self.inputs, scheduler.board.locality, submit
         )
         self.staging = Staging(transfers, sessions, later, limits.peer_bytes_max)
-        self._room = Room(transfers, self.staging)
+        self._space = HostSpace(transfers, self.staging)
         self.hand_over = HandOver(
             scheduler.roster, sessions, transfers, recording.spilled, limits.peer_bytes_max
         )
@@ -91,10 +91,10 @@ class HostData:
     def handle(self, session: Session, message: TransferMessage) -> None:
         """Handle a message of a depot, a client or an engine."""
         if isinstance(message, RoomWanted):
-            self._room.answer(session, message)
+            self._space.answer(session, message)
             return
         if isinstance(message, FetchEnded) and message.obstacle == "full":
-            self._room.fetch_again(session, message)
+            self._space.fetch_again(session, message)
         if isinstance(message, FetchEnded) and message.seconds:
             self._log_transfer(session, message)
         self.transfers.handle(session, message)
@@ -108,7 +108,7 @@ class HostData:
             changed = self.transfers.perform()
             self._log_held()
         self.staging.advance(changed)
-        self.inputs.gathering.advance(changed, self._room.has_room)
+        self.inputs.gathering.advance(changed, self._space.has_room)
         if self.hand_over.is_active and not self.locations.has_transfers:
             self.hand_over.advance()
 
@@ -156,7 +156,7 @@ class HostData:
             self._later(InputsAwaited(task_id, TIMERS_PERIOD_S))
         for stage in self.staging.stages.values():
             self._let_others_pass(stage)
-        self._room.check_timers(now_s)
+        self._space.check_timers(now_s)
         self.hand_over.advance()
 
     def _let_others_pass(self, stage: Stage) -> None:

@@ -175,7 +175,7 @@ class Transfers:
             case CopyResult():
                 self._copy(site, session, message)
             case RoomWanted():
-                pass  # `Room` answers it
+                pass  # `HostSpace` answers it
 
     def _site_of(self, session: Session, message: TransferMessage) -> Site | None:
         """Return the site of a peer; None if it is a depot whose successor has taken over."""

@@ -67,7 +67,7 @@ from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
 from parallelz.serialize.reducers.table import StandIn, made_by
 
 
-class Placed(Protocol):
+class PartPlaceholder(Protocol):
     """A placeholder for a pickle sent as a part; unpickled as a function that loads it."""
 
     @property
@@ -76,7 +76,7 @@ class Placed(Protocol):
         ...
 
 
-PartMaker = Callable[["Graph"], Placed | None]
+PartMaker = Callable[["Graph"], PartPlaceholder | None]
 """Returns the part for a graph, or None if it is not worth one."""
 
 
@@ -172,7 +172,7 @@ class Graph(Variable):
         super().__init__(COPY if is_copy else "", made.value)
         self.is_shared, self.is_bare = is_shared, made.is_bare
         self.own, self.outside, self.code = made.own, made.outside, made.code
-        self.part: Placed | None = None
+        self.part: PartPlaceholder | None = None
         # These only change the digest, because pickle ignores what follows its end.
         versions = [self.version, *(base.version for base in made.bases), str(reset or "")]
         mark = " ".join(versions).rstrip().encode()

@@ -29,6 +29,7 @@ from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import TaskOptions
 from parallelz.store import record, shared_values
+from parallelz.store.disk_budget import DiskBudget
 from parallelz.store.interface import (
     DamageError,
     Journaled,
@@ -39,7 +40,6 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import Condition
 from parallelz.store.record import Record
-from parallelz.store.room import Room
 from parallelz.store.slices import write
 from parallelz.store.sqlite import item_usage, schema
 from parallelz.store.sqlite.file import (
@@ -111,7 +111,7 @@ class SqliteStore(Store):
         self._pruning = SqlitePruning()
         self._checkpointer = Checkpointer(path)
         self._files = ItemFiles(path, _check_access) if is_unpickled else ItemFiles(path)
-        self._room = Room.within(None)
+        self._budget = DiskBudget.within(None)
         with self._failures():
             self._connected()
 
@@ -169,8 +169,8 @@ class SqliteStore(Store):
                 os.close(descriptor)
 
     def _limit_log(self, db: sqlite3.Connection, *, is_hurried: bool = False) -> None:
-        usual_bytes = min(LOG_BYTES, self._room.log_bytes)
-        nbytes = self._room.log_bytes if is_hurried else usual_bytes
+        usual_bytes = min(LOG_BYTES, self._budget.log_bytes)
+        nbytes = self._budget.log_bytes if is_hurried else usual_bytes
         (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
         db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
         db.execute(f"PRAGMA journal_size_limit = {usual_bytes}")
@@ -265,7 +265,7 @@ class SqliteStore(Store):
     def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
         """See `Store.settle_limits`."""
         limits = super().settle_limits(wanted)
-        self._room = Room.within(limits.bytes_max)
+        self._budget = DiskBudget.within(limits.bytes_max)
         with self._failures():
             self._limit_log(self._connected())
         return limits
@@ -278,7 +278,7 @@ class SqliteStore(Store):
         with self._tables(writes=True) as tables:
             extent = None
             if frames:
-                written = self._files.append(frames, self._room.file_bytes)
+                written = self._files.append(frames, self._budget.file_bytes)
                 extent = msgspec.msgpack.encode(written)
             tables.execute(_APPEND, tables.run, len(records), data, record.VERSION, extent)
 
@@ -342,8 +342,8 @@ class SqliteStore(Store):
         """See `Store.delete`. The files shrink."""
         count = super().delete(condition)
         with self._tables() as tables:
-            room = Room.within(self._pruning.size(tables))
-        while self._give_up_a_file(room.unused_bytes):
+            budget = DiskBudget.within(self._pruning.size(tables))
+        while self._give_up_a_file(budget.unused_bytes):
             pass
         with self._failures():
             self._checkpointer.wait()
@@ -363,7 +363,7 @@ class SqliteStore(Store):
         count = count or super().cull(limits, now_s)
         if count or is_full:
             self._shrink()
-        return count + self._give_up_a_file(self._room.unused_bytes)
+        return count + self._give_up_a_file(self._budget.unused_bytes)
 
     def _remove_unused_files(self) -> None:
         with self._tables(writes=True) as tables, contextlib.suppress(OSError):
@@ -389,7 +389,7 @@ class SqliteStore(Store):
             self._connected().execute("PRAGMA synchronous = FULL")
             try:
                 with self._tables(writes=True) as tables:
-                    item_usage.move_items(tables, self._files, number, self._room.file_bytes)
+                    item_usage.move_items(tables, self._files, number, self._budget.file_bytes)
             finally:
                 self._connected().execute("PRAGMA synchronous = NORMAL")
             self._files.remove([number])
@@ -400,7 +400,7 @@ class SqliteStore(Store):
         The file shrinks by moving its last pages, which writes the latest data once more.
         """
         with self._tables() as tables:
-            awaited_bytes = min(item_usage.journal_bytes(tables), self._room.step_bytes)
+            awaited_bytes = min(item_usage.journal_bytes(tables), self._budget.step_bytes)
             awaited_count = awaited_bytes // tables.number("PRAGMA page_size")
             count = min(tables.number("PRAGMA freelist_count") - awaited_count, VACUUM_PAGES)
         if count > 0:

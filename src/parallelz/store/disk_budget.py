@@ -13,7 +13,7 @@ from parallelz.options.history import DEFAULT_BYTES_MAX
 _MIB = 1024 * 1024
 
 
-class Room(NamedTuple):
+class DiskBudget(NamedTuple):
     """How large the parts of a history may become.
 
     Attributes
@@ -37,7 +37,7 @@ class Room(NamedTuple):
     log_bytes: int
 
     @classmethod
-    def within(cls, bytes_max: int | None) -> Room:
+    def within(cls, bytes_max: int | None) -> DiskBudget:
         """Return the sizes for a history with this limit; None: it has no limit."""
         limit = bytes_max or DEFAULT_BYTES_MAX
         return cls(

@@ -19,7 +19,7 @@ DROP_S = 2.0  # how long a depot may take to delete copies
 CROWDED_SHARE = 0.5  # of the limit of a host's memory; beyond it, idle spare copies are dropped
 
 
-class Room:
+class HostSpace:
     """The space on all hosts."""
 
     def __init__(self, transfers: Transfers, staging: Staging) -> None:
