@@ -172,6 +172,7 @@ def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
             payload.load(item)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(st.lists(values, min_size=1, max_size=4), st.lists(st.integers(0, 3), max_size=8))
 def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -> None:

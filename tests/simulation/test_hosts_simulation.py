@@ -8,9 +8,13 @@ from simulation.hosts import run_seeds
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [80, pytest.param(500, marks=pytest.mark.extended)])
-def test_every_task_ends_once_with_its_value_or_a_cause_and_nothing_is_held(count: int) -> None:
-    seen = run_seeds(0, count)
+@pytest.mark.parametrize(
+    ("first", "count"), [(0, 80), pytest.param(80, 420, marks=pytest.mark.extended)]
+)
+def test_every_task_ends_once_with_its_value_or_a_cause_and_nothing_is_held(
+    first: int, count: int
+) -> None:
+    seen = run_seeds(first, count)
     assert all(seen[each] for each in ("ok", "impossible", "engine-lost", "again", "transfers"))
     assert all(seen[each] for each in ("waits for room", "restarts", "results from disk"))
     assert all(seen[each] for each in ("maps over maps", "shuffles", "tasks across restarts"))

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import base64
+import http.client
 import http.server
 import json
 import os
@@ -25,9 +26,7 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.error
 import urllib.parse
-import urllib.request
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -46,27 +45,26 @@ class API:
     """The API server."""
 
     def __init__(self, server: str, token: str) -> None:
-        self._server = server
+        # One for all requests, because handshakes would keep a tenth of a core busy.
+        address = urllib.parse.urlsplit(server).netloc
+        self._connection = http.client.HTTPSConnection(address, context=ANY_CERTIFICATE)
         self._token = token
 
     def ask(
         self, method: str, path: str, body: object = None, kind: str = "application/json"
     ) -> dict[str, Any]:
         """Send a request; return the answer, or {} if there is no such object."""
-        request = urllib.request.Request(
-            self._server + path,
-            None if body is None else json.dumps(body).encode(),
-            {"Authorization": f"Bearer {self._token}", "Content-Type": kind},
-            method=method,
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
+        self._connection.request(
+            method, path, None if body is None else json.dumps(body), headers
         )
-        try:
-            with urllib.request.urlopen(request, context=ANY_CERTIFICATE) as answer:
-                return dict(json.load(answer))
-        except urllib.error.HTTPError as error:
-            with error:
-                if error.code in (404, 409):
-                    return {}
-                raise RuntimeError(f"{method} {path}: {error.read().decode()}") from error
+        answer = self._connection.getresponse()
+        text = answer.read().decode()
+        if answer.status in (404, 409):
+            return {}
+        if answer.status >= 400:
+            raise RuntimeError(f"{method} {path}: {text}")
+        return dict(json.loads(text))
 
     def patch_status(self, path: str, status: object) -> None:
         """Change parts of the status of an object."""

@@ -27,9 +27,13 @@ N = 2
 def wait_for(is_so: Callable[[], bool]) -> None:
     """Wait for what no client would tell."""
     give_up_s = time.monotonic() + TIMEOUT_S
-    while not is_so():
-        assert time.monotonic() < give_up_s
-        time.sleep(0.05)
+    while True:
+        asked_s = time.monotonic()
+        if is_so():
+            return
+        assert asked_s < give_up_s
+        # A check that runs a program must leave the processor to what it waits for.
+        time.sleep(max(0.05, time.monotonic() - asked_s))
 
 
 def controller_process(profile_dir: Path) -> psutil.Process:

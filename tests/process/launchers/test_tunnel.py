@@ -31,9 +31,10 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
         yield rc.cluster
 
 
-@pytest.fixture
-def networked(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(n=1, profile_dir=tmp_path, controller_ip="127.0.0.1") as rc:
+@pytest.fixture(scope="module")
+def networked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    profile_dir = tmp_path_factory.mktemp("profile")
+    with Cluster(n=1, profile_dir=profile_dir, controller_ip="127.0.0.1") as rc:
         assert isinstance(rc.cluster, Cluster)
         yield rc.cluster
 
@@ -186,19 +187,17 @@ def test_a_key_must_exist_and_be_of_use(networked: Cluster, tmp_path: Path) -> N
         Client(file, sshkey=tmp_path / "none")
 
 
-def test_a_controller_is_found_at_another_address(
-    networked: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_controller_is_found_at_another_address(networked: Cluster) -> None:
     with Client(networked.client_connection_file) as rc:
         port = rc[0].apply_sync(lambda: 0) or _port(networked)
     url = f"tcp://localhost:{port}"
-    with Client(url, profile_dir=tmp_path) as rc:
+    with Client(url, profile_dir=networked.profile_dir) as rc:
         assert rc.ids == [0]
-    with Client(url, profile_dir=tmp_path, sshserver="there") as rc:
+    with Client(url, profile_dir=networked.profile_dir, sshserver="there") as rc:
         assert rc.ids == [0]
     for wrong in ("http://localhost:1", "tcp://localhost", "tcp://:1", "ipc://x"):
         with pytest.raises(ConnectionFileError, match="is not the address of a controller"):
-            Client(wrong, profile_dir=tmp_path)
+            Client(wrong, profile_dir=networked.profile_dir)
 
 
 def test_an_address_is_of_no_use_without_keys(tmp_path: Path) -> None:
@@ -236,8 +235,8 @@ def test_engines_join_through_a_tunnel_that_breaks(cluster: Cluster, tmp_path: P
         assert ssh_processes() == []
 
 
-def test_engines_without_a_tunnel_say_why(networked: Cluster, tmp_path: Path) -> None:
-    file = tmp_path / "security" / "ipcontrollerz-engine.json"
+def test_engines_without_a_tunnel_say_why(networked: Cluster) -> None:
+    file = Path(networked.profile_dir) / "security" / "ipcontrollerz-engine.json"
     command = [sys.executable, "-m", "parallelz.cli.ipenginez", f"--file={file}"]
     done = subprocess.run(
         [*command, "--ssh=down"], capture_output=True, text=True, timeout=TIMEOUT_S, check=False

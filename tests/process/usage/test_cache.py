@@ -117,7 +117,7 @@ def test_a_result_with_cached_values_works_like_any_other(rc, lv, tmp_path):
 
 
 def test_failures_are_not_kept(lv, tmp_path):
-    invert = lambda x: 1 / x  # noqa: E731
+    invert = program("def invert(x): return 1 / x")["invert"]
     lv.map_sync(invert, [1, 0], cache=tmp_path, return_exceptions=True, chunksize=2)
     result = lv.map_async(invert, [1, 0], cache=tmp_path)
     assert result.cached_count == 1
@@ -184,8 +184,9 @@ def test_a_task_runs_again_if_its_output_is_gone(lv, tmp_path):
 
 def test_many_hits_keep_their_order_and_types(lv, tmp_path):
     items = [*range(1500), "a", 2.0, None]
+    wrap = program("def wrap(x): return [x] if x == 1400 else x")["wrap"]
     for cached_count in (0, len(items)):
-        result = lv.map_async(lambda x: [x] if x == 1400 else x, items, cache=tmp_path)
+        result = lv.map_async(wrap, items, cache=tmp_path)
         expected = [[x] if x == 1400 else x for x in items]
         assert (result.get(), [*result], result[-3]) == (expected, expected, "a")
         assert (result.cached_count, len(result.metadata)) == (cached_count, len(items))
