@@ -256,22 +256,21 @@ def test_publishing_outside_a_task_does_nothing() -> None:
     assert publish_data({"a": 1}) is None
 
 
-def test_a_million_lines_are_cut_and_it_is_said(lv: LoadBalancedView) -> None:
-    def work() -> None:
-        for number in range(1_000_000):
-            print(f"line {number}")
+def test_ten_megabytes_of_lines_are_cut_and_it_is_said(lv: LoadBalancedView) -> None:
+    def lines() -> list[str]:
+        return [f"line {number:>94}\n" for number in range(100_000)]
 
-    result = lv.apply_async(work)
+    result = lv.apply_async(lambda: sys.stdout.writelines(lines()))
     with result.stream_output():
         result.get(TIMEOUT_S)
-    text = result.stdout
+    text, whole = result.stdout, "".join(lines())
     assert len(text) < 1_100_000
-    assert text.startswith("line 0\nline 1\n")
-    assert text.endswith("\nline 999999\n")
-    left_out = int(text.partition("\n... ")[2].partition(" ")[0])
-    assert len(text) - len(f"\n... {left_out} characters ...\n") + left_out == sum(
-        len(f"line {number}\n") for number in range(1_000_000)
-    )
+    head, _, rest = text.partition("\n... ")
+    left_out, _, tail = rest.partition(" characters ...\n")
+    assert min(len(head), len(tail)) > 500_000
+    assert whole.startswith(head)
+    assert whole.endswith(tail)
+    assert len(head) + int(left_out) + len(tail) == len(whole)
 
 
 def test_others_see_the_output_when_it_has_ended(
