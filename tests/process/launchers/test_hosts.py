@@ -225,6 +225,7 @@ input()
     script.go_on()
 
 
+@pytest.mark.alone(reason="a node of Ray dies if its agents need 15 s to start")
 def test_ray_has_a_node_on_each_host_and_on_that_of_the_client(cluster: Network) -> None:
     _, first, second, desk = cluster.hosts
     script = Script(

@@ -158,6 +158,7 @@ def test_nobody_without_its_keys_can_use_dask(
     assert told(WITHOUT_KEY, cluster_profile_dir, tmp_path) == ["refused"]
 
 
+@pytest.mark.alone(reason="a node of Ray dies if its agents need 15 s to start")
 def test_ray_runs_remote_functions(
     rc: Client, cluster_profile_dir: Path, tmp_path: Path
 ) -> None:
