@@ -576,7 +576,10 @@ tell([why, [str(each.message) for each in warned]])
     assert sum("so the task runs again" in text for text in warned) == 1
 
 
-@pytest.mark.parametrize("how", ["drain", "SIGTERM"])
+@pytest.mark.parametrize(
+    "how",
+    ["drain", pytest.param("SIGTERM", marks=pytest.mark.alone(reason="ipenginez allows 2 s"))],
+)
 def test_host_that_leaves_hands_its_values_over(cluster: Cluster, how: str) -> None:
     cluster.start()
     script = cluster.script(f"""

@@ -101,19 +101,24 @@ def test_a_failed_command_quotes_its_last_lines(rc, captures):
 
 
 @pytest.mark.parametrize(
-    "script",
+    ("script", "grace_s"),
     [
-        "sh -c 'echo $$ > {0}; exec sleep 99'; true",
+        ("sh -c 'echo $$ > {0}; exec sleep 99'; true", 2 * TIMEOUT_S),
         pytest.param(
             "(setsid sh -c 'echo $$ > {0}; exec sleep 99' &); sleep 99",
+            2 * TIMEOUT_S,
             marks=pytest.mark.linux(reason="only there can an engine adopt orphans"),
         ),
-        "trap '' TERM; sh -c 'echo $$ > {0}; exec sleep 99'; true",
+        pytest.param(
+            "trap '' TERM; sh -c 'echo $$ > {0}; exec sleep 99'; true",
+            2,
+            marks=pytest.mark.alone(reason="the engine is killed 1 s after the program"),
+        ),
     ],
     ids=["grandchild", "daemon", "stubborn"],
 )
 @pytest.mark.posix(reason="it runs a Bourne shell")
-def test_cancelling_ends_the_programs_of_the_task_and_no_others(rc, tmp_path, script):
+def test_cancelling_ends_the_programs_of_the_task_and_no_others(rc, tmp_path, script, grace_s):
     def serve():
         return subprocess.Popen(["sleep", "99"]).pid
 
@@ -121,7 +126,7 @@ def test_cancelling_ends_the_programs_of_the_task_and_no_others(rc, tmp_path, sc
     server = view.apply_async(serve)
     result = view.apply_async(os.system, script.format(tmp_path / "pid"))
     pid = pid_in(tmp_path / "pid")
-    result.cancel(grace=TIMEOUT_S)
+    result.cancel(grace=grace_s)
     with pytest.raises(TaskAborted):
         result.get(TIMEOUT_S)
     assert not is_running(pid)
