@@ -26,6 +26,7 @@ IN_DOUBT = " changed while they ran. If it is an output of their program, delete
 
 _WRITTEN = b"written"  # a task was seen to write the file
 _APPEARED = b"appeared"  # the file came into being while a program ran
+_KINDS = (_WRITTEN, _APPEARED)
 _DOUBTFUL: State = (b"", b"")  # it changed meanwhile, and may be an input or an output
 
 
@@ -41,7 +42,7 @@ class ProgramFolders:
     def __init__(self, shelf: Shelf, here: Files) -> None:
         self._shelf, self._here = shelf, here
         self.marks: dict[bytes, Stored] = {}
-        self._present_mark = functools.cache(self._read_mark)
+        self._is_marked_now = functools.cache(self._read_marks)
         self._path = here.absolute
 
     def state_of(self, report: FolderReport, written: Collection[str]) -> State:
@@ -52,11 +53,11 @@ class ProgramFolders:
         for name, state in files.items():
             if self._path(name) in outputs:  # the task's own report covers it
                 self._mark(_WRITTEN, name, state)
-            elif self._mark_of(name, state) == _WRITTEN:
+            elif self._is_marked(name, state, _WRITTEN):
                 continue
             elif name not in earlier:
                 counted[name] = state
-            elif earlier[name][0] == MISSING or self._mark_of(name, earlier[name]):
+            elif earlier[name][0] == MISSING or self._is_marked(name, earlier[name], *_KINDS):
                 self._mark(_APPEARED, name, state)
                 counted[name] = state
             else:
@@ -72,9 +73,9 @@ class ProgramFolders:
                 continue
             counted: dict[str, State] = marshal.loads(data)
             for name, state in counted.items():
-                if not has((CONTENT, name), state) and self._present_mark(name) != _WRITTEN:
+                if not has((CONTENT, name), state) and not self._is_marked_now(name, _WRITTEN):
                     is_open = state == _DOUBTFUL and self._here.exists(name)
-                    is_open = is_open and not self._present_mark(name)
+                    is_open = is_open and not self._is_marked_now(name, *_KINDS)
                     yield name + (IN_DOUBT if is_open else " has changed")
             known = {self._path(name) for _, name in uses}
             if (files := self._here.ask("files_in", folder)) is None:
@@ -86,7 +87,9 @@ class ProgramFolders:
             ]
             self._here.prefetch(("state", (CONTENT, name)) for name in others)
             self._here.prefetch(("stamp", (CONTENT, name)) for name in others)
-            yield from (f"{name} is new" for name in others if not self._present_mark(name))
+            for name in others:
+                if not self._is_marked_now(name, *_KINDS):
+                    yield f"{name} is new"
 
     def _keys(self, kind: bytes, name: str, state: State) -> list[bytes]:
         place = os.fsencode(self._path(name).removeprefix(self._here.cwd + self._here.sep))
@@ -96,15 +99,13 @@ class ProgramFolders:
         if state[0] != MISSING:
             self.marks |= dict.fromkeys(self._keys(kind, name, state), (kind, ()))
 
-    def _mark_of(self, name: str, state: State) -> bytes:
-        for kind in (_WRITTEN, _APPEARED):
-            keys = self._keys(kind, name, state)
-            if any(key in self.marks for key in keys) or any(self._shelf.find(keys)):
-                return kind
-        return b""
+    def _is_marked(self, name: str, state: State, *kinds: bytes) -> bool:
+        keys = [key for kind in kinds for key in self._keys(kind, name, state)]
+        return any(key in self.marks for key in keys) or any(self._shelf.find(keys))
 
-    def _read_mark(self, name: str) -> bytes:
+    def _read_marks(self, name: str, *kinds: bytes) -> bool:
+        """Try the stamp first, which needs no hashing. The mark of a fresh file lacks it."""
         use, here = (CONTENT, name), self._here
-        return self._mark_of(name, (here.stamp(use), b"")) or self._mark_of(
-            name, here.state(use)
-        )
+        if self._is_marked(name, (here.stamp(use), b""), *kinds):
+            return True
+        return self._is_marked(name, here.state(use), *kinds)
