@@ -16,6 +16,8 @@ import threading
 from functools import partial
 from pathlib import Path
 from string import Template
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import numpy as np
 import pandas as pd
@@ -431,6 +433,29 @@ def test_module_variables_count_if_their_names_are_computed(read, tmp_path, monk
         forget_modules()
         keys.append(key_of(run(f"import sweep_base as m\ndef f(name): return {read}")["f"]))
     assert keys[0] == keys[1] != keys[2]
+
+
+@pytest.mark.parametrize("has_init", [True, False], ids=["regular", "namespace"])
+@pytest.mark.usefixtures("key_for")
+def test_a_word_is_searched_once_as_a_submodule(has_init, tmp_path, monkeypatch):
+    (tmp_path / "sweep_lab").mkdir()
+    for name in ["early", "late", *["__init__"] * has_init]:
+        (tmp_path / f"sweep_lab/{name}.py").write_text("N = 1")
+    forget_modules()
+    searched, keys = [], []
+    spy = SimpleNamespace(find_spec=lambda name, *_: searched.append(name))
+    monkeypatch.setattr(sys, "meta_path", [spy, *sys.meta_path])
+    source = "import sweep_lab.early\ndef f(x):\n from sweep_lab import late\n return x.word"
+    with patch.dict(sys.modules):
+        function = run(source)["f"]
+        for text in ("N = 1", "N = 1", "N = 2"):
+            (tmp_path / "sweep_lab/late.py").write_text(text)
+            user_modules.end_cell()
+            keys.append(key_of(function))
+        user_modules.end_cell()
+        user_modules.current()  # as the next task does, also without a cache
+    assert keys[0] == keys[1] != keys[2]
+    assert searched.count("sweep_lab.word") == len(keys)
 
 
 @pytest.mark.parametrize("row", [[0], np.zeros(10_000)], ids=["list", "array"])

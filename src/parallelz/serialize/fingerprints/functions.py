@@ -43,7 +43,7 @@ from parallelz.serialize.fingerprints.values import ModuleName, ValueHasher, pla
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import Source
-from parallelz.serialize.modules.files import imports_in
+from parallelz.serialize.modules.files import find_module, imports_in
 from parallelz.serialize.reducers.annotations import (
     annotations_of,
     are_read_by,
@@ -152,6 +152,7 @@ class Fingerprint:
         self.packages: set[str] = set()
         self.modules: set[str] = set()
         self._held: dict[str, ModuleType] = {}  # own modules whose attributes code can read
+        self._searched: set[str] = set()  # the names that were tried as submodules
         self.words = set(words)
         self.texts: set[str] = set()
         self._imported: set[str] = set()  # the original names of libraries' functions
@@ -358,11 +359,17 @@ class Fingerprint:
             self._add_data(module)
         source = user_modules.current().sources.get(name)
         if source is not None and source.is_package:  # as in ``from package import module``
-            inside = [f"{name}.{word}" for word in sorted(self.words - names.keys())]
-            user_modules.want(inside)
-            for each in inside:
-                if user_modules.is_own(each) or _compiled_file(each):
-                    self._use_module(each, sys.modules.get(each))
+            self._add_submodules({f"{name}.{word}" for word in self.words - names.keys()})
+
+    def _add_submodules(self, names: set[str]) -> None:
+        """Add those of these names that are modules. Few are, so each is searched only once."""
+        new, sources = names - self._searched, user_modules.current().sources
+        self._searched |= new
+        found = sorted(each for each in new if each in sources or find_module(each, sources))
+        user_modules.want(found)  # it would search a missing one again after every import
+        for each in found:
+            if user_modules.is_own(each) or _compiled_file(each):
+                self._use_module(each, sys.modules.get(each))
 
     def _add_data(self, module: ModuleType) -> None:
         """Add all variables of a module, for code that computes the names that it reads."""

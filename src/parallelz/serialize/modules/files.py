@@ -116,7 +116,7 @@ def add_late(
     for name in waiting:  # it grows meanwhile
         if name in sources or name in sys.modules:
             continue
-        spec = None if name in known else _find(name, sources)
+        spec = None if name in known else find_module(name, sources)
         if spec is not None and is_own_file(spec.origin) and (found := source_of(spec)):
             known[name] = found
         if name in known:
@@ -152,11 +152,11 @@ def sources_in(path: Path) -> dict[str, Source]:
     return found
 
 
-def _find(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
+def find_module(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
     """Find a module without importing anything."""
     parent = name.rpartition(".")[0]
     path: Any = None
-    if parent in sources:
+    if parent in sources and sources[parent].filename:  # a namespace package has none
         source = sources[parent]
         path = [os.path.dirname(source.filename)] if source.is_package else []
     elif parent:
