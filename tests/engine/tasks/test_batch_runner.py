@@ -103,6 +103,12 @@ def test_a_seeded_map_sees_no_shuffled_list_after_a_map_with_the_same_function(s
     assert len(set(stage.plain()[1:])) == 1  # all have the same stream
 
 
+@pytest.fixture(autouse=True)
+def no_task_is_long(monkeypatch):
+    """A busy machine can make any task long, and a long one reports its peak memory."""
+    monkeypatch.setattr("parallelz.engine.tasks.monitor.MEASURED_S", float("inf"))
+
+
 @pytest.fixture
 def stage() -> Iterator[Stage]:
     before = sys.modules["__main__"]

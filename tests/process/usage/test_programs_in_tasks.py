@@ -15,10 +15,13 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_controllers import wait_for
 from helpers_warnings import wait_until_warned
 
 from parallelz import AsyncResult, Client, Cluster, interactive
 from parallelz.system.machine.cores import usable_core_count
+from parallelz.system.memory.shared_blocks import ARE_TRACKED
+from parallelz.system.python.internals import set_tracked
 
 pytestmark = pytest.mark.process
 
@@ -280,11 +283,20 @@ def test_only_the_shared_memory_that_a_task_has_created_goes_with_its_engine(
         SharedMemory(name).close()
         return SharedMemory(create=True, size=8).name
 
+    def is_gone(name: str) -> bool:
+        try:
+            found = SharedMemory(name)
+        except FileNotFoundError:
+            return True
+        found.close()
+        if ARE_TRACKED:
+            set_tracked(found, is_tracked=False)
+        return False
+
     block = SharedMemory(create=True, size=8)
     with Cluster(n=1, profile_dir=tmp_path) as rc:
         left = rc[0].apply_sync(attach, block.name)
+    wait_for(lambda: is_gone(left))  # Python's resource tracker outlives the engine
     SharedMemory(block.name).close()
     block.close()
     block.unlink()
-    with pytest.raises(FileNotFoundError):
-        SharedMemory(left)
