@@ -324,10 +324,11 @@ class LocalEngines(EngineSet, LocalProcess):
         """Ask the supervisor to stop its engines and wait; then kill what is left."""
         was_running = self.state == "running"
         super().stop(grace_s)
-        if was_running:
-            kill_all(
-                session_of(self.pid, self._started)
-            )  # an engine that its supervisor could not end
+        # An engine that its supervisor could not end may be left, or what tasks have started.
+        if was_running and (left := session_of(self.pid, self._started)):
+            from parallelz.system.processes.descendants import kill_before_helpers
+
+            kill_before_helpers(left, grace_s)
         self._kill_leftovers()
 
 

@@ -1,0 +1,32 @@
+"""Ending what the tasks of an engine have left."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from parallelz.system.processes.descendants import kill_before_helpers
+
+LEAVES_A_BLOCK = """
+import sys
+from multiprocessing import resource_tracker, shared_memory
+block = shared_memory.SharedMemory(create=True, size=8)
+print(block.name, resource_tracker._resource_tracker._pid, flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.process
+@pytest.mark.posix(reason="only there does a process track shared memory")
+def test_a_resource_tracker_cleans_up_after_the_others_are_killed():
+    from multiprocessing.shared_memory import SharedMemory
+
+    command = [sys.executable, "-W", "ignore", "-c", LEAVES_A_BLOCK]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        name, tracker = program.stdout.readline().decode().split()
+        kill_before_helpers([int(tracker), program.pid], 60.0)
+        assert program.wait(60) < 0
+    with pytest.raises(FileNotFoundError):
+        SharedMemory(name)
