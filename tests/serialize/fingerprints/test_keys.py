@@ -25,6 +25,7 @@ import pytest
 
 from parallelz import CannotCache, Reference
 from parallelz.serialize.fingerprints.calls import CallKeys
+from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import PLAIN
 
@@ -456,6 +457,49 @@ def test_a_word_is_searched_once_as_a_submodule(has_init, tmp_path, monkeypatch)
         user_modules.current()  # as the next task does, also without a cache
     assert keys[0] == keys[1] != keys[2]
     assert searched.count("sweep_lab.word") == len(keys)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def f(x):\n import sweep_lab.inner.late\n return x.data",
+        "def f(x):\n from sweep_lab.inner import late\n return x.data",
+        "import sweep_lab\ndef f(x):\n from sweep_lab.inner import late\n return x.data",
+        "from sweep_base import f",
+        "from sweep_base import g as f",
+    ],
+)
+@pytest.mark.usefixtures("key_for")
+def test_a_late_import_counts_from_a_folder_without_init(source, tmp_path):
+    for name in ("sweep_lab/inner", "sweep_lab/data", "sweep_bare"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "sweep_lab/__init__.py").touch()
+    is_top = source.endswith("as f")
+    late = tmp_path / ("sweep_bare" if is_top else "sweep_lab/inner") / "late.py"
+    (tmp_path / "sweep_base.py").write_text(
+        "def f(x):\n from sweep_lab.inner import late\ndef g(x):\n from sweep_bare import late"
+    )
+    keys = []
+    with patch.dict(sys.modules):
+        for text in ("N = 1", "N = 1", "N = 2"):
+            late.write_text(text)
+            forget_modules()
+            keys.append(key_of(run(source)["f"]))
+    assert keys[0] == keys[1] != keys[2]
+
+
+@pytest.mark.usefixtures("key_for")
+def test_a_late_import_of_a_submodule_counts_after_a_plain_call(tmp_path):
+    (tmp_path / "sweep_lab").mkdir()
+    (tmp_path / "sweep_lab/__init__.py").touch()
+    function, keys = run("def f():\n import sweep_lab.late")["f"], []
+    for text in ("N = 1", "N = 2"):
+        (tmp_path / "sweep_lab/late.py").write_text(text)
+        forget_modules()
+        DefinitionCache().definition_of(function)
+        assert user_modules.current().sources["sweep_lab.late"].text == text
+        keys.append(key_of(function))
+    assert keys[0] != keys[1]
 
 
 @pytest.mark.parametrize("row", [[0], np.zeros(10_000)], ids=["list", "array"])

@@ -6,8 +6,13 @@ import subprocess
 import sys
 
 import pytest
+from helpers_controllers import wait_for
 
-from parallelz.system.processes.descendants import kill_before_helpers
+from parallelz.system.processes.descendants import (
+    find,
+    is_resource_tracker,
+    kill_before_trackers,
+)
 
 LEAVES_A_BLOCK = """
 import sys
@@ -26,7 +31,8 @@ def test_a_resource_tracker_cleans_up_after_the_others_are_killed():
     command = [sys.executable, "-W", "ignore", "-c", LEAVES_A_BLOCK]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
         name, tracker = program.stdout.readline().decode().split()
-        kill_before_helpers([int(tracker), program.pid], 60.0)
+        wait_for(lambda: is_resource_tracker(find(int(tracker))))  # at first it is a fork
+        kill_before_trackers([int(tracker), program.pid], 60.0)
         assert program.wait(60) < 0
     with pytest.raises(FileNotFoundError):
         SharedMemory(name)

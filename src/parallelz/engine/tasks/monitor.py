@@ -29,7 +29,6 @@ from parallelz.system.processes.descendants import (
     Process,
     ProcessTree,
     clock,
-    is_helper,
     may_have_child,
 )
 from parallelz.system.processes.process_memory import own_pages, reset_peak
@@ -45,6 +44,7 @@ LONG_S = 0.2  # the first comes by then
 EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks so much earlier
 IDLE_PERIOD_S = 1.0  # between looks, once no task has run for so long
 PAUSE_FACTOR = 30  # between measurements, in multiples of the CPU time that one takes
+_HELPERS = ("multiprocessing.forkserver", "resource_tracker")  # later tasks need them, too
 
 
 class TaskMonitor:
@@ -325,8 +325,7 @@ class TaskMonitor:
             return []
         tree, pid, since_s = ProcessTree(), os.getpid(), self._created_s - descendants.tick_s()
         family = tree.family(pid, self._owner if finds_daemons else "", since_s)
-        # Later tasks need the helpers, too.
-        members = {each.pid for each in family if each.parent != pid or not is_helper(each)}
+        members = {each.pid for each in family if each.parent != pid or not _is_helper(each)}
         roots = (each for each in family if each.pid in members and each.parent not in members)
         return tree.below(filter(self._is_new, roots))
 
@@ -335,3 +334,9 @@ class TaskMonitor:
         return early_s <= 0 or (
             early_s < descendants.tick_s() and process.pid > self._earlier_pid
         )
+
+
+def _is_helper(process: Process) -> bool:
+    """Return whether `multiprocessing` has started this process for its own needs."""
+    command = " ".join(descendants.command_of(process.pid))
+    return any(f"{name} import main" in command for name in _HELPERS)

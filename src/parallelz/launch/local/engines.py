@@ -326,9 +326,9 @@ class LocalEngines(EngineSet, LocalProcess):
         super().stop(grace_s)
         # An engine that its supervisor could not end may be left, or what tasks have started.
         if was_running and (left := session_of(self.pid, self._started)):
-            from parallelz.system.processes.descendants import kill_before_helpers
+            from parallelz.system.processes.descendants import kill_before_trackers
 
-            kill_before_helpers(left, grace_s)
+            kill_before_trackers(left, grace_s)
         self._kill_leftovers()
 
 

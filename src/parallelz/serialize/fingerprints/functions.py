@@ -10,7 +10,6 @@ import builtins
 import dis
 import enum
 import functools
-import importlib.machinery
 import os
 import platform
 import re
@@ -347,6 +346,8 @@ class Fingerprint:
         is_made_here = module is not None and getattr(module, "__spec__", None) is None
         if _is_users(name) or (is_made_here and "." not in name):
             self._held.setdefault(name, module or ModuleType(name))
+        elif _is_bare_folder(name):
+            self._held.setdefault(name, ModuleType(name))
 
     def _add_attributes(self, module: ModuleType) -> None:
         """Add those attributes and submodules of a module whose names occur in the code."""
@@ -358,7 +359,8 @@ class Fingerprint:
         if not _READ_ANY_ATTRIBUTE.isdisjoint(self.words):
             self._add_data(module)
         source = user_modules.current().sources.get(name)
-        if source is not None and source.is_package:  # as in ``from package import module``
+        is_package = _is_bare_folder(name) if source is None else source.is_package
+        if is_package:  # as in ``from package import module``
             self._add_submodules({f"{name}.{word}" for word in self.words - names.keys()})
 
     def _add_submodules(self, names: set[str]) -> None:
@@ -384,7 +386,8 @@ class Fingerprint:
         for each in waiting:  # it grows meanwhile
             if each in self.modules or each in MAIN_HOMES:
                 continue
-            self.modules.add(each)
+            if not _is_bare_folder(each):  # that counts only with a module in it
+                self.modules.add(each)
             own = user_modules.current()
             source = own.sources.get(each)
             if "." in each:
@@ -483,12 +486,22 @@ def _is_users(name: str) -> bool:
     return user_modules.is_own(name) or goes_by_value(name)
 
 
+def _is_bare_folder(name: str) -> bool:
+    """Return whether a folder in an own package has no `__init__.py`, and no known module."""
+    sources = user_modules.current().sources
+    if name in sources or name.partition(".")[0] not in sources:
+        return False
+    spec = find_module(name, sources)
+    return spec is not None and spec.origin is None
+
+
 def _compiled_file(name: str) -> str | None:
     """Return the file of an extension module inside one of the user's own packages."""
-    parent = user_modules.current().sources.get(name.rpartition(".")[0])
+    sources = user_modules.current().sources
+    parent = sources.get(name.rpartition(".")[0])
     if parent is None or not (parent.is_package and parent.filename):
         return None
-    spec = importlib.machinery.PathFinder.find_spec(name, [os.path.dirname(parent.filename)])
+    spec = find_module(name, sources)
     return None if spec is None else spec.origin
 
 

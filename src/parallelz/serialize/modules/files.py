@@ -12,10 +12,9 @@ import re
 import struct
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
-from typing import Any
 
 from parallelz.errors import PACKAGE_DIR
 from parallelz.ids import digest_of
@@ -109,7 +108,8 @@ def add_late(
 
     Their files may change while a program is running, so they are read once, as at an import.
     """
-    waiting = [*wanted]
+    # A module can be found only after its package.
+    waiting = [each for name in wanted for each in _with_parents(name)]
     for name, source in sources.items():
         if has_late_imports(source.text or ""):
             waiting += _imports_of(name, source)
@@ -153,18 +153,29 @@ def sources_in(path: Path) -> dict[str, Source]:
 
 
 def find_module(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
-    """Find a module without importing anything."""
-    parent = name.rpartition(".")[0]
-    path: Any = None
-    if parent in sources and sources[parent].filename:  # a namespace package has none
-        source = sources[parent]
-        path = [os.path.dirname(source.filename)] if source.is_package else []
-    elif parent:
-        path = getattr(sys.modules.get(parent), "__path__", [])
+    """Find a module without importing anything. A namespace package has no origin."""
+    parent, _, last = name.rpartition(".")
+    path = _search_path(parent, sources) if parent else None
     if parent and not path:
         return None  # the name of something in a module, not of a module
     specs = (finder.find_spec(name, path, None) for finder in sys.meta_path)
-    return next(filter(None, specs), None)
+    try:
+        return next(filter(None, specs), None)
+    except (KeyError, ModuleNotFoundError):  # for a namespace package, Python needs its parent
+        spec = ModuleSpec(name, None)
+        spec.submodule_search_locations = [os.path.join(each, last) for each in path or ()]
+        return spec
+
+
+def _search_path(package: str, sources: Mapping[str, Source]) -> Sequence[str]:
+    """Return the folders of a package that is the user's, is imported, or is a namespace."""
+    source = sources.get(package)
+    if source is not None and source.filename:
+        return [os.path.dirname(source.filename)] if source.is_package else []
+    if package in sys.modules:
+        return getattr(sys.modules.get(package), "__path__", [])
+    spec = find_module(package, sources)
+    return [] if spec is None or spec.origin else [*(spec.submodule_search_locations or ())]
 
 
 def add_namespaces(sources: dict[str, Source]) -> None:

@@ -33,7 +33,6 @@ OWNER_VARIABLE = "PARALLELZ_OWNER"
 
 END_GRACE_S = 1.0  # between SIGTERM and SIGKILL, at least
 _POLL_PERIOD_S = 0.01
-_HELPERS = ("multiprocessing.forkserver", "resource_tracker")
 _FORKED_FLAG = 0x40  # PF_FORKNOEXEC
 _FORK_AGE_S = 0.1  # a younger fork may be about to run a program, in its parent's memory
 
@@ -196,10 +195,9 @@ def command_of(pid: int) -> list[str]:
     return []
 
 
-def is_helper(process: Process) -> bool:
-    """Return whether `multiprocessing` has started this process for its own needs."""
-    command = " ".join(command_of(process.pid))
-    return any(f"{name} import main" in command for name in _HELPERS)
+def is_resource_tracker(process: Process) -> bool:
+    """Return whether a process unlinks the shared memory that others leave when they end."""
+    return "resource_tracker import main" in " ".join(command_of(process.pid))
 
 
 def stderr_of(pid: int) -> str:
@@ -284,15 +282,12 @@ def wait_or_kill(processes: Collection[Process], wait_s: float) -> None:
         _wait(send(ProcessTree().below(left), SIGKILL), END_GRACE_S / 2)
 
 
-def kill_before_helpers(pids: Iterable[int], wait_s: float) -> None:
-    """Kill processes, but let the helpers among them exit by themselves for a while.
-
-    They do so when the others are gone, and only then unlink the shared memory that was left.
-    """
+def kill_before_trackers(pids: Iterable[int], wait_s: float) -> None:
+    """Kill processes, but let resource trackers finish; they do when the others are gone."""
     processes = [*filter(None, map(find, pids))]
-    helpers = [*filter(is_helper, processes)]
-    send((each for each in processes if each not in helpers), SIGKILL)
-    wait_or_kill(helpers, wait_s)
+    trackers = [*filter(is_resource_tracker, processes)]
+    send((each for each in processes if each not in trackers), SIGKILL)
+    wait_or_kill(trackers, wait_s)
 
 
 def _wait(processes: Collection[Process], wait_s: float) -> Collection[Process]:
