@@ -21,7 +21,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from pathlib import Path
-from typing import Any, ClassVar, Literal, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Literal, NamedTuple, Protocol, Self, TypeVar
 
 import msgspec
 
@@ -50,11 +50,24 @@ NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 
 LaunchState = Literal["before", "running", "after"]
 
-Fork = Callable[[Sequence[str], Mapping[str, str], int, Sequence[int]], int | None]
-"""Runs a command in a fork of this process, given its variables, its log and the descriptors to
-pass. Returns the pid, or None if the command must be started as a program."""
-
 T = TypeVar("T", bound=msgspec.Struct)
+
+
+class Fork(Protocol):
+    """Starts local processes as forks of this one, and returns their pids.
+
+    Each gets the arguments of its command, and the descriptor of its log.
+    """
+
+    def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
+        """Fork a controller that keeps these descriptors."""
+        ...
+
+    def supervisor(
+        self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
+    ) -> int:
+        """Fork the supervisor of `n` engines, with more environment variables."""
+        ...
 
 
 class LaunchContext(NamedTuple):

@@ -13,15 +13,13 @@ from pathlib import Path
 from typing import Any, SupportsIndex
 from weakref import WeakSet
 
-from msgspec.structs import replace
-
 from parallelz.client.client import Client
 from parallelz.client.initializers import add_step, check_initializer
 from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.view_pool.pool import ViewPool
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
-from parallelz.cluster.local import LocalControl
+from parallelz.cluster.for_pools import configure_workers
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool.forks import Forks, may_fork, share_streams
@@ -184,9 +182,7 @@ def _new_cluster(options: dict[str, Any], started: ExitStack) -> Cluster:
         started.callback(shutil.rmtree, directory, ignore_errors=True)
         options = {**options, "profile_dir": directory}
     cluster = Cluster(**options)
-    assert isinstance(cluster._control, LocalControl)
-    workers = replace(cluster._control.config.engine, pauses_with_parent=is_local)
-    cluster._control.config = cluster._control.config._replace(engine=workers)
+    configure_workers(cluster, pauses_with_parent=is_local)
     return cluster
 
 

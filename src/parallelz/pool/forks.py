@@ -12,10 +12,8 @@ from functools import cache, partial
 from traceback import walk_stack
 from typing import cast
 
-from msgspec.structs import replace
-
 from parallelz.cluster import Cluster
-from parallelz.cluster.local import LocalControl
+from parallelz.cluster.for_pools import config_of, configure_workers
 from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
@@ -40,15 +38,12 @@ from parallelz.system.python.lending import lenders
 from parallelz.warning_categories import CorrectnessWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"
-_SUPERVISOR = "parallelz.engine.process"
 
 
 def may_fork(cluster: Cluster, context: object, *, is_expected: bool = True) -> bool:
     """Return whether to fork the workers; warn a script that expects that in vain."""
-    if not isinstance(cluster._control, LocalControl):
-        return False
-    config = cluster._control.config
-    if not _is_beside_program(config):
+    config = config_of(cluster)
+    if config is None or not _is_beside_program(config):
         return False
     if _chosen_method(context) not in ((None, "fork") if FORKS_SAFELY else ("fork",)):
         return False
@@ -72,14 +67,12 @@ def share_streams(cluster: Cluster) -> None:
 
     Otherwise their output is captured, which limits its length. A history needs that.
     """
-    if not isinstance(cluster._control, LocalControl):
+    if (config := config_of(cluster)) is None:
         return
-    config = cluster._control.config
     has_history = config.controller.history.store != "none"
     if _is_beside_program(config) and streams.are_original() and not has_history:
         flush_streams()
-        workers = replace(config.engine, keeps_streams=True)
-        cluster._control.config = config._replace(engine=workers)
+        configure_workers(cluster, keeps_streams=True)
 
 
 def _is_beside_program(config: ClusterConfig) -> bool:
@@ -132,43 +125,41 @@ class Forks:
     def __init__(
         self, cluster: Cluster, roots: Sequence[object], *, is_for_one_call: bool = False
     ) -> None:
-        assert isinstance(cluster._control, LocalControl)
-        self._thread_count = cluster._control.config.engine.threads or 0
+        config = config_of(cluster)
+        assert config is not None
+        self._thread_count = config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
         may_overlap = not is_for_one_call or any(map(_brings_members, roots))
         self.heritage = Heritage(
             roots, is_for_one_call=is_for_one_call, may_overlap=may_overlap
         )
-        cluster._control.fork = self
+        configure_workers(cluster, self)
 
-    def __call__(
-        self, command: Sequence[str], variables: Mapping[str, str], log: int, fds: Sequence[int]
-    ) -> int | None:
-        """Fork the supervisor, or the first controller, which then need not import much."""
-        if _CONTROLLER in command and "--resume" not in command:
-            argv = command[command.index(_CONTROLLER) + 1 :]
-            return fork_program(partial(_run_controller, argv), {1, 2, *fds}, log)
-        if _SUPERVISOR not in command:
-            return None
+    def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
+        """Fork the controller, which then need not import much."""
+        return fork_program(partial(_run_controller, arguments), {1, 2, *fds}, log)
+
+    def supervisor(
+        self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
+    ) -> int:
+        """Fork the supervisor, which forks the workers."""
         if self._has_forked and (library := library_with_threads()):
             raise ClusterError(f"new workers cannot be forked, because {library} runs threads")
         self._has_forked = True
-        argv = command[command.index(_SUPERVISOR) + 1 :]
-        run = partial(self._run_supervisor, argv, variables, log)
+        run = partial(self._run_supervisor, arguments, log, variables, n)
         return fork_program(run, {1, 2, log, *self._descriptors})
 
     def _run_supervisor(
-        self, argv: Sequence[str], variables: Mapping[str, str], log: int
+        self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
     ) -> int:
         from parallelz.engine import process  # the program itself needs none of it
         from parallelz.engine.isolation import inheriting
 
         os.environ.update(variables)
-        engine_count = int(argv[argv.index("-n") + 1])
-        inheriting.begin_supervisor(self.heritage, self._thread_count, engine_count)
+        inheriting.begin_supervisor(self.heritage, self._thread_count, n)
         with open(log, "w", encoding="utf-8", closefd=False) as events:
-            return process.main(argv, events)
+            return process.main(arguments, events)
 
 
 def _brings_members(root: object) -> bool:

@@ -14,15 +14,17 @@ import logging
 import os
 import signal
 import time
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Self
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
-from parallelz.launch.launcher import LaunchedController, describe_code, describe_end
+from parallelz.launch.launcher import Fork, LaunchedController, describe_code, describe_end
 from parallelz.launch.local.engines import LocalProcess
 from parallelz.system.processes.children import number_for_child, wait_for_pipe
+from parallelz.system.processes.commands import arguments_of
 from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import read_secrets
@@ -86,6 +88,12 @@ class LocalController(LaunchedController, LocalProcess):
         own._wait_for_exit = wait_for_exit
         own._watch()
         return own
+
+    def _fork(
+        self, fork: Fork, command: Sequence[str], log: int, fds: Sequence[int]
+    ) -> int | None:
+        is_successor = bool(self.pid)  # by then, the program runs threads
+        return None if is_successor else fork.controller(arguments_of(command), log, fds)
 
     def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
         place = self._place

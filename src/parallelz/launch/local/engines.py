@@ -28,6 +28,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import (
     EngineSet,
+    Fork,
     LaunchContext,
     Launcher,
     describe_code,
@@ -40,6 +41,7 @@ from parallelz.system.files import open_fd
 from parallelz.system.machine.cores import usable_core_count
 from parallelz.system.output.log_tee import LOG_LINES_SHOWN
 from parallelz.system.processes import children
+from parallelz.system.processes.commands import arguments_of
 from parallelz.system.processes.forks import wait_for
 from parallelz.system.processes.pids import is_alive, kill_all, process_started, wait_for_end
 from parallelz.system.processes.process_groups import session_of, signal_group
@@ -108,6 +110,12 @@ class LocalProcess(Launcher):
         """Return variables for the process that other users must not read."""
         return {}
 
+    def _fork(
+        self, fork: Fork, command: Sequence[str], log: int, fds: Sequence[int]
+    ) -> int | None:
+        """Run the command in a fork, and return its pid; None if it must be a new program."""
+        return None
+
     def _spawn(self, command: Sequence[str], pass_fds: Sequence[int] = ()) -> None:
         if self.pid:
             raise ClusterError(f"{self._name} was started already")
@@ -130,9 +138,8 @@ class LocalProcess(Launcher):
             with contextlib.suppress(OSError):  # the disk is full: it can run all the same
                 output.write(heading.encode())
                 output.flush()
-            variables = self._private_variables()
-            fork = self._place.fork
-            if fork and (pid := fork(command, variables, output.fileno(), pass_fds)):
+            fork = self._place.fork if self.name == "local" else None
+            if fork and (pid := self._fork(fork, command, output.fileno(), pass_fds)):
                 self.pid, self._started = pid, process_started(pid)
                 self._wait_for_exit = partial(wait_for, pid)
                 return
@@ -141,7 +148,7 @@ class LocalProcess(Launcher):
                 stdin=subprocess.DEVNULL,
                 stdout=None if self._keeps_streams else output,
                 stderr=None if self._keeps_streams else output,
-                variables=variables,
+                variables=self._private_variables(),
                 files=pass_fds,
                 apart="session",
             )
@@ -300,6 +307,9 @@ class LocalEngines(EngineSet, LocalProcess):
 
     def _private_variables(self) -> dict[str, str]:
         return as_variables(self.options) | hash_seed_variables()
+
+    def _fork(self, fork: Fork, command: Sequence[str], log: int, fds: Sequence[int]) -> int:
+        return fork.supervisor(arguments_of(command), log, self._private_variables(), self.n)
 
     def _command(self, log_dir: str) -> list[str]:
         # The connection file exists, unless the cluster was stopped already.

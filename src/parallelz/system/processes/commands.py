@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+from collections.abc import Sequence
 
 _PACKAGES = ("site-packages", "dist-packages")
 
@@ -21,6 +22,11 @@ def module_arguments(module: str) -> list[str]:
 def module_command(module: str, python: str = "") -> list[str]:
     """Return the command that runs one of our modules, by default with this Python."""
     return [python or sys.executable, *module_arguments(module)]
+
+
+def arguments_of(command: Sequence[str]) -> Sequence[str]:
+    """Return what follows the `module_command` in a command."""
+    return command[1 + len(module_arguments("")) :]
 
 
 def orphan_command(module: str) -> list[str]:

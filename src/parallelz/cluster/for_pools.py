@@ -1,0 +1,24 @@
+"""What a pool may read and set on its cluster before the start, beyond the public arguments."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from parallelz.cluster.cluster import Cluster
+from parallelz.cluster.local import LocalControl
+from parallelz.launch.config.options import ClusterConfig
+from parallelz.launch.launcher import Fork
+
+
+def config_of(cluster: Cluster) -> ClusterConfig | None:
+    """Return the complete configuration; None with ``host=``, because that host has it."""
+    control = cluster._control
+    return control.config if isinstance(control, LocalControl) else None
+
+
+def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: object) -> None:
+    """Set how a cluster without ``host=`` forks, and fields of its `EngineOptions`."""
+    control = cluster._control
+    assert isinstance(control, LocalControl)
+    control.fork = fork or control.fork
+    control.config = control.config._replace(engine=replace(control.config.engine, **options))
