@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from parallelz.engine.crash_log.log import OPEN_COUNT_MAX, CrashLog, Phase
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.io_thread import IoThread
+from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.memory import FreedMemory
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.isolation.signal_handlers import SignalHandlers
@@ -60,6 +61,7 @@ from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.reducers.arrays import is_left_alone
 from parallelz.system.memory.limits import available_bytes
+from parallelz.system.output import log_relay
 from parallelz.system.processes.own_signals import (
     INTERRUPT_SIGNAL,
     call_in_children,
@@ -208,6 +210,8 @@ class Engine:
         self._runner.monitor.install(self._session_id)
         output.on_news = relay.on_news = self._io.live.note
         output.install()
+        if inheriting.resources() is not None:
+            log_relay.relay_from_fork(output.add_record)
         debugging.install(self._io.say, self._options)
         io_thread = threading.Thread(target=self._io.run, name="engine-io", daemon=True)
         io_thread.start()

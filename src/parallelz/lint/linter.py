@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 from parallelz.ids import Digest
-from parallelz.lint import copied_rng
+from parallelz.lint import copied_rng, lost_writes
 from parallelz.lint.failsafe import findings_of
 from parallelz.lint.module_values import ModuleVariables, Watch, values_read_by
 from parallelz.lint.name_conflicts import NameConflicts
@@ -29,6 +29,7 @@ from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.output.warn_user import warn_user
+from parallelz.system.unsharing.files import OpenFiles
 from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
@@ -137,6 +138,17 @@ class Linter:
                 warn_user(text, CorrectnessWarning)
             else:
                 warn(CorrectnessWarning(text))
+
+
+def check_open_files(function: object, files: OpenFiles | None) -> None:
+    """Check how the function of a map uses open files; None: its workers inherit none."""
+    _warn(dict.fromkeys(findings_of(lost_writes.check_files, function, files)))
+
+
+def check_results(function: object, results: Iterable[object]) -> None:
+    """Check whether the function of a map has left its results in the workers' variables."""
+    if all(each is None for each in results):
+        _warn(findings_of(lost_writes.check_filled, function))
 
 
 def watching_variables(sequence: Iterable[object], function: object) -> Iterable[object]:

@@ -22,7 +22,7 @@ from parallelz.cluster import Cluster
 from parallelz.cluster.for_pools import configure_workers
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
-from parallelz.pool.forks import Forks, may_fork, share_streams
+from parallelz.pool.forks import Forks, check_context, may_fork, share_streams
 from parallelz.protocol.safe_strings import counted
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
@@ -55,7 +55,8 @@ class Pool(ViewPool):
     maxtasksperchild
         Replace a worker after this many tasks, where a chunk is one task. None: never.
     context
-        With that of ``spawn`` or ``forkserver``, workers are no forks of the program.
+        With ``"spawn"`` or ``"forkserver"``, or such a context of `multiprocessing`, workers
+        are no forks of the program.
     cluster_options
         Arguments for `Cluster`, such as ``{"engines": "slurm"}``. With ``profile`` or
         ``profile_dir``, the pool reads the configuration there, and leaves its logs there.
@@ -73,6 +74,7 @@ class Pool(ViewPool):
         cluster_options: Mapping[str, Any] | None = None,
     ) -> None:
         check_initializer(initializer)
+        check_context(context)
         options = _cluster_options(processes, maxtasksperchild, cluster_options or {})
         initargs = tuple(initargs)
         with ExitStack() as started:
@@ -95,7 +97,7 @@ class Pool(ViewPool):
         at_exit = partial(_terminate_at_exit, self._jobs, os.getpid())
         atexit.register(at_exit)
         release.callback(atexit.unregister, at_exit)
-        release.callback(_finish, self._jobs)
+        release.callback(finish_workers, self._jobs)
 
     def _prepare_workers(
         self, cluster: Cluster, context: object, initializer: object
@@ -128,7 +130,7 @@ def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
         )
 
 
-def _finish(jobs: Jobs) -> None:
+def finish_workers(jobs: Jobs, *, is_of_map: bool = False) -> None:
     """Let the tasks of `Pool.view` finish, and then the workers, before a closed pool stops."""
     connection = jobs.connection
 
@@ -141,7 +143,8 @@ def _finish(jobs: Jobs) -> None:
         if not jobs.is_terminated and (engine_ids := list(connection.ledger.engines)):
             finish = Fixed(builtin_task("finish_worker"))  # without the initializer
             _finishing.add(jobs)
-            tasks = connection.submit_direct(finish, (PLAIN, (), {}), engine_ids)
+            call: Call = (PLAIN, (), {"is_of_map": is_of_map})
+            tasks = connection.submit_direct(finish, call, engine_ids)
             wait()
             tasks.mark_failures_seen()  # a worker may have retired meanwhile
 

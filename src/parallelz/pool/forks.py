@@ -18,8 +18,9 @@ from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
 from parallelz.serialize.by_value.captured import Survey, members_of
-from parallelz.serialize.by_value.inherited import Heritage
-from parallelz.serialize.by_value.walk import walk
+from parallelz.serialize.by_value.contents import Contents
+from parallelz.serialize.by_value.inherited import Heritage, scan_program
+from parallelz.serialize.by_value.walk import used_by, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import SIMPLE_TYPES
@@ -35,9 +36,28 @@ from parallelz.system.processes.forks import (
 )
 from parallelz.system.python import internals
 from parallelz.system.python.lending import lenders
-from parallelz.warning_categories import CorrectnessWarning
+from parallelz.system.unsharing import resources
+from parallelz.system.unsharing.connections import has_process_lock
+from parallelz.warning_categories import CorrectnessWarning, UsageWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"
+_METHODS = ("fork", "forkserver", "spawn")
+
+
+def check_context(context: object) -> None:
+    """Warn about the name of a start method that does not exist."""
+    if isinstance(context, str) and context not in _METHODS:
+        warn_user(
+            f'the context {context!r} is unknown, and has no effect. Pass "spawn" for workers'
+            ' that are new processes, or "fork" for forks of the program',
+            UsageWarning,
+        )
+
+
+def _method_of(context: object) -> str | None:
+    if isinstance(context, str):
+        return context if context in _METHODS else None
+    return internals.start_method_of(context)
 
 
 def may_fork(cluster: Cluster, context: object, *, is_expected: bool = True) -> bool:
@@ -87,14 +107,14 @@ def _warn_once(why: str) -> None:
     warn_user(
         f"the workers of this pool are no forks of the program, because {why}. They lack its"
         " open files and locks, and what it has changed in modules. To accept this, pass"
-        " context=multiprocessing.get_context('spawn'), or that as an executor's mp_context",
+        ' context="spawn", or that as the mp_context of an executor',
         CorrectnessWarning,
     )
 
 
 def _chosen_method(context: object) -> str | None:
     """Return the start method that the program has asked for, if any."""
-    if name := internals.start_method_of(context):
+    if name := _method_of(context):
         return name
     module = sys.modules.get("multiprocessing")
     method: str | None = module.get_start_method(allow_none=True) if module else None
@@ -120,10 +140,22 @@ class Forks:
     is_for_one_call
         Whether the workers only serve one map, which follows at once. Then `roots` are its
         function and its sequences. Read iterators before, because they may change variables.
+    context
+        That of the map.
+
+    Attributes
+    ----------
+    resources
+        What the workers of a map must not share. None: they share it, or the map has ended.
     """
 
     def __init__(
-        self, cluster: Cluster, roots: Sequence[object], *, is_for_one_call: bool = False
+        self,
+        cluster: Cluster,
+        roots: Sequence[object],
+        *,
+        is_for_one_call: bool = False,
+        context: object = None,
     ) -> None:
         config = config_of(cluster)
         assert config is not None
@@ -131,9 +163,19 @@ class Forks:
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
         may_overlap = not is_for_one_call or any(map(_brings_members, roots))
+        heritable, objects = scan_program(resources.kinds() if is_for_one_call else frozenset())
         self.heritage = Heritage(
-            roots, is_for_one_call=is_for_one_call, may_overlap=may_overlap
+            roots, heritable, is_for_one_call=is_for_one_call, may_overlap=may_overlap
         )
+        self.resources: resources.ProgramResources | None = None
+        if is_for_one_call:
+            self.resources = resources.ProgramResources(objects, self._descriptors)
+            if self.resources.connections and (
+                (config.cluster.n_max or config.cluster.n) == 1
+                or _method_of(context) == "fork"
+                or (has_process_lock(objects) and _reaches_lock(roots))
+            ):
+                self.resources.connections.clear()  # the workers take turns
         configure_workers(cluster, self)
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
@@ -157,9 +199,23 @@ class Forks:
         from parallelz.engine.isolation import inheriting
 
         os.environ.update(variables)
-        inheriting.begin_supervisor(self.heritage, self._thread_count, n)
+        inheriting.begin_supervisor(self.heritage, self.resources, self._thread_count, n)
         with open(log, "w", encoding="utf-8", closefd=False) as events:
             return process.main(arguments, events)
+
+
+def _reaches_lock(roots: Sequence[object]) -> bool:
+    """Return whether the function or the items of a map lead to a lock of `multiprocessing`."""
+    reached: list[object] = []
+
+    def code_in(data: object) -> list[object]:
+        contents = Contents(data)
+        reached.extend(contents.opaque)
+        return [*contents.code, *contents.classes]
+
+    for _ in walk(tuple(roots), code_in, inside=used_by):
+        pass
+    return has_process_lock(reached)
 
 
 def _brings_members(root: object) -> bool:

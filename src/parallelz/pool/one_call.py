@@ -21,9 +21,9 @@ from parallelz.client.views.flags import flags_of, options_of
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.cluster import Cluster
 from parallelz.errors import ParallelzError
-from parallelz.lint.linter import watching_variables
+from parallelz.lint.linter import check_open_files, check_results, watching_variables
 from parallelz.options.values import integer_of
-from parallelz.pool.cluster_pool import Pool
+from parallelz.pool.cluster_pool import Pool, finish_workers
 from parallelz.pool.forks import Forks, may_fork
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.by_value.inherited import Heritage
@@ -32,6 +32,8 @@ from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.machine.cores import cores
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 __tracebackhide__ = is_parallelz_error
 
@@ -46,6 +48,10 @@ _ADVICE = {  # on keywords of views and of other libraries
     "timeout": "To limit the time of each item, pass max_runtime.",
     "initializer": "To load something once in each worker, use functools.cache, or a Pool.",
     "fail_fast": "The first error always ends this map.",
+    **{
+        name: f'Use cluster_options={{"{name}": ...}}.'
+        for name in ("memory_limit", "threads", "gpus_per_engine")
+    },
     **dict.fromkeys(("engines", "host"), 'Use cluster_options={"engines": ..., "host": ...}.'),
 }
 
@@ -102,9 +108,12 @@ def map(  # type: ignore[misc]
         fits = parallelz.map(fit, stars)
         fits = parallelz.map(fit, stars, seed=1, cache=True)
 
-    Each call starts new workers and ends them, so they see your program as it is now. For many
-    short maps in a loop, keep a `Pool` instead. The first error ends the map at once, and names
-    its item. Ctrl-C cancels everything.
+    Each call starts new workers and ends them. For many short maps in a loop, keep a `Pool`
+    instead. The first error ends the map at once, and names its item. Ctrl-C cancels it.
+
+    In a script on Linux, workers are usually forks, and see your program as it is now. Each has
+    its own position in open files, and must make its own connections. Other workers get `f` and
+    the globals that it reads, and import modules themselves.
 
     Parameters
     ----------
@@ -121,7 +130,9 @@ def map(  # type: ignore[misc]
     strict
         As in `zip`, for sequences of different lengths. True: raise ValueError. False: end with
         the shortest. None: the same, with a warning if the lengths are known.
-    context, cluster_options
+    context
+        ``"spawn"``: workers are no forks. ``"fork"``: forks share the program's connections.
+    cluster_options
         As in `Pool`. With ``cluster_options={"engines": "slurm"}``, the workers run in a job.
     **flags
         Options of a `LoadBalancedView`. ``seed=1`` gives each item its own random numbers, the
@@ -159,8 +170,8 @@ def map(  # type: ignore[misc]
         except ParallelzError as error:
             add_item_note(error, items)  # a worker that has died cannot describe its item
             raise
-        pool.close()  # so that the workers flush their files
-        pool.join()
+        pool.finish()
+    check_results(f, values)
     return list(values)
 
 
@@ -181,6 +192,7 @@ class _OneCallPool(Pool):
         roots: Sequence[object],
     ) -> None:
         self._roots = roots
+        self._forks: Forks | None = None
         super().__init__(n, context=context, cluster_options=options)
         self.heritage = self._connection.definitions.heritage
         step = named_definition("parallelz.serialize.writable_arrays", "want_for_all_calls")
@@ -190,8 +202,24 @@ class _OneCallPool(Pool):
         self, cluster: Cluster, context: object, initializer: object
     ) -> Heritage | None:
         if not may_fork(cluster, context, is_expected=False):
+            check_open_files(self._roots[0], None)
             return None
-        return Forks(cluster, self._roots, is_for_one_call=True).heritage
+        self._forks = forks = Forks(cluster, self._roots, is_for_one_call=True, context=context)
+        assert forks.resources is not None
+        check_open_files(self._roots[0], forks.resources.files)
+        return forks.heritage
+
+    def finish(self) -> None:
+        """Let the workers flush their files, and issue their last warnings in this thread."""
+        finish_workers(self._jobs, is_of_map=True)
+        self._connection.pump.warn()
+
+    def __exit__(self, *details: Any) -> None:  # noqa: ANN401 - of an exception
+        super().__exit__(*details)
+        if self._forks is not None and (resources := self._forks.resources) is not None:
+            self._forks.resources = None  # so that the program's files close when it drops them
+            for text in resources.files.warnings():
+                warn_user(text, CorrectnessWarning)
 
 
 def _check(

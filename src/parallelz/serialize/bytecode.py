@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 _GLOBAL_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD")
+_LOADS = frozenset([*_GLOBAL_LOADS, *_ATTRIBUTE_LOADS, "LOAD_DEREF"])
 _WRITES = {
     **dict.fromkeys(["STORE_ATTR", "DELETE_ATTR"], 0),
     **dict.fromkeys(["STORE_SUBSCR", "DELETE_SUBSCR"], 1),
@@ -96,6 +97,7 @@ class Facts(NamedTuple):
     class_variables: frozenset[str]  # that the classes inside it assign
     nonlocals: frozenset[str]  # the variables of closures that it assigns
     changed_cells: frozenset[str]  # those whose values it changes, as in ``x.pop()``
+    read: frozenset[str]  # the globals and variables of closures that it does not only change
     has_writes: bool  # whether it may change an object by itself, or by a keyword like ``out``
     # The others do not include inner code, which may run at another time.
     bound: frozenset[str]  # global names, as in ``x = 1``, but not ``import x``
@@ -125,10 +127,22 @@ def facts_of(code: CodeType) -> Facts:
     def named(*opnames: str) -> list[str]:
         return [step.argval for step in steps if step.opname in opnames]
 
-    def changed(*opnames: str) -> frozenset[str]:
-        places = (place for place, step in enumerate(steps) if step.opname in opnames)
-        return frozenset(steps[p].argval for p in places if _is_target(steps, p, keywords))
+    loads = [
+        (step, _is_target(steps, place, keywords))
+        for place, step in enumerate(steps)
+        if step.opname in _LOADS
+    ]
 
+    def changed(*opnames: str) -> frozenset[str]:
+        return frozenset(
+            step.argval for step, is_target in loads if is_target and step.opname in opnames
+        )
+
+    unchanged = frozenset(
+        step.argval
+        for step, is_target in loads
+        if not is_target and step.opname not in _ATTRIBUTE_LOADS
+    )
     read = [name for name in named(*_GLOBAL_LOADS) if name not in _EVERYWHERE]
     is_lazy = is_annotation(code) or code.co_varnames[:1] == (".format",)  # ``type X = ...``
     imports = [*named("IMPORT_NAME"), *(name for each in inner for name in each.imports)]
@@ -149,6 +163,7 @@ def facts_of(code: CodeType) -> Facts:
         frozenset(named("STORE_NAME")).union(*(each.class_variables for each in inner)),
         frozenset(named("STORE_DEREF", "DELETE_DEREF")).union(*(e.nonlocals for e in inner)),
         changed("LOAD_DEREF").union(*(each.changed_cells for each in inner)),
+        unchanged.union(*(each.read for each in inner)),
         _has_writes(code, steps)
         or any(re.fullmatch(_WRITING_KEYWORDS, each) for each in passed)
         or any(each.has_writes for each in inner),

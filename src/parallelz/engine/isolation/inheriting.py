@@ -14,9 +14,12 @@ from typing import NamedTuple
 
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.reducers.shared import warners
 from parallelz.system.machine.cores import limit_loaded_libraries, usable_core_count
-from parallelz.system.processes.forks import open_descriptors
+from parallelz.system.processes.forks import debugger_descriptors, open_descriptors
 from parallelz.system.python import internals
+from parallelz.system.unsharing.files import flush_new_files
+from parallelz.system.unsharing.resources import ProgramResources
 
 
 class Program(NamedTuple):
@@ -26,13 +29,22 @@ class Program(NamedTuple):
     descriptors: set[int]
     has_own_streams: bool  # whether its `sys.stdout` and `sys.stderr` work in another process
     is_captured: bool  # whether all output goes through the client, which draws a progress bar
+    resources: ProgramResources | None  # None: workers share them, as in `multiprocessing`
 
 
 program: Program | None = None
 
 
+def resources() -> ProgramResources | None:
+    """Return what the program has open, if this process is a fork for `parallelz.map`."""
+    return None if program is None else program.resources
+
+
 def begin_supervisor(
-    heritage: inherited.Heritage, thread_count: int, engine_count: int
+    heritage: inherited.Heritage,
+    resources: ProgramResources | None,
+    thread_count: int,
+    engine_count: int,
 ) -> None:
     """Prepare a fork of the program for starting engines.
 
@@ -46,7 +58,9 @@ def begin_supervisor(
 
     is_captured = heritage.is_for_one_call
     has_own_streams = not is_captured and _has_own_streams()
-    program = Program(heritage.names, open_descriptors(), has_own_streams, is_captured)
+    program = Program(
+        heritage.names, open_descriptors(), has_own_streams, is_captured, resources
+    )
     heritage.take_over()
     multiprocessing.set_start_method("fork", force=True)  # libraries ask what workers have
     importable.inherit(heritage.modules.sources, heritage.modules.all_settings)
@@ -64,14 +78,28 @@ def begin_engine(alive_fd: int, *kept_fds: int) -> None:
     """Close the supervisor's files except these, and prepare as `multiprocessing` does."""
     assert program is not None
     gc.freeze()  # so that no object of the supervisor closes its file again
-    for fd in open_descriptors() - program.descriptors - {alive_fd, *kept_fds}:
+    kept = {alive_fd, *kept_fds, *program.descriptors, *debugger_descriptors}
+    for fd in open_descriptors() - kept:
         os.close(fd)
+    if program.resources is not None:
+        program.resources.begin_worker(_warn)
     internals.become_worker(alive_fd)
 
 
-def finish_worker() -> None:
-    """Run finalizers and wait for threads, as a worker of `multiprocessing` does at its end."""
+def _warn(text: str) -> None:
+    for warn in warners:
+        warn(text)
+
+
+def finish_worker(*, is_of_map: bool = False) -> None:
+    """Run finalizers and wait for threads, as a worker of `multiprocessing` does at its end.
+
+    A worker of `parallelz.map` also does what the end of the program would do after a loop.
+    """
+    internals.stop_executors()  # or the finalizers would wait for joblib's idle processes
     internals.finalize_worker()
     internals.join_threads()
-    if program is not None and sys.version_info >= (3, 13):
+    if program is not None and (is_of_map or sys.version_info >= (3, 13)):
         internals.run_exit_handlers()
+    if is_of_map:
+        flush_new_files(_warn)

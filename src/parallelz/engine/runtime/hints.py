@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 
+from parallelz.engine.isolation import inheriting
 from parallelz.engine.runtime.descriptors import quote
 from parallelz.engine.runtime.output import output
 from parallelz.errors import RemoteError
@@ -18,6 +19,8 @@ is_replacement = False
 
 def add_hint(error: BaseException) -> None:
     """Add a hint to an error: why the engine lacks something, and what to do."""
+    if (resources := inheriting.resources()) is not None:
+        resources.add_hint(error)
     if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
         _add_module_hint(error, error.name.partition(".")[0])
     elif (

@@ -140,6 +140,8 @@ class Main:
         self.after_task: list[Callable[[], object]] = []
         if program or keeps_streams:
             self.after_task.append(flush_streams)  # a pool may be terminated at any time
+        if (resources := inheriting.resources()) is not None:
+            self.after_task += resources.after_task
         close_files_in(self.after_task)
         self._initial = dict(self.names)
         sys.modules["__main__"] = self.module

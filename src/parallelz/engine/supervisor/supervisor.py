@@ -43,6 +43,7 @@ from parallelz.engine.supervisor.children import (
     log_path,
     spawn,
 )
+from parallelz.engine.supervisor.deadlock_watch import DeadlockWatch
 from parallelz.engine.supervisor.fork_server import ForkServer
 from parallelz.engine.supervisor.memory_watch import MemoryWatch
 from parallelz.engine.supervisor.pausing import Pauser
@@ -149,6 +150,7 @@ class Supervisor:
         self._children: dict[SessionId, Child] = {}
         self._gone: set[SessionId] = set()  # ended and not replaced
         self._memory = MemoryWatch(plan.options.memory_limit)
+        self._deadlocks = DeadlockWatch()
         self._has_failed = False  # the last engine died and is not replaced
         self._successors: list[_Successor] = []
         self._can_start = False  # at least one engine has finished its startup
@@ -359,8 +361,9 @@ class Supervisor:
             link.put(DrainChildren())
 
     def _end_what_is_due(self, now_s: float) -> float:
-        """Kill engines that are overdue or use too much memory; return when to look again."""
+        """Kill engines that are overdue, deadlocked or too large; return when to look again."""
         due_s = self._memory.tick(self._children.values(), now_s)
+        due_s = min(due_s, self._deadlocks.tick(self._children.values(), now_s))
         for child in self._children.values():
             child.kill_if_due(now_s)
             due_s = min(due_s, child.kill_due_s)

@@ -89,6 +89,23 @@ def _parts_of(obj: Any) -> dict[str, object]:  # noqa: ANN401 - any object
     return parts
 
 
+def scan_program(kinds: frozenset[type]) -> tuple[list[object], list[object]]:
+    """Return the objects that a `Heritage` needs, and those of these classes or subclasses.
+
+    Both come from one pass, because a program may have millions of objects.
+    """
+    heritable: tuple[type, ...] = (*CODE, *_generator_kinds())
+
+    def is_heritable(kind: type) -> bool:
+        return issubclass(kind, heritable) or bool(home_of_handles(kind))
+
+    def is_wanted(kind: type) -> bool:
+        return not kinds.isdisjoint(kind.__mro__)  # `issubclass` is slow for abstract classes
+
+    found = of_classes(gc.get_objects(), lambda kind: is_heritable(kind) or is_wanted(kind))
+    return of_classes(found, is_heritable), of_classes(found, is_wanted)
+
+
 class Heritage:
     """The objects that forks made from now on will have. Call `close` when they have ended.
 
@@ -96,6 +113,8 @@ class Heritage:
     ----------
     roots
         Further objects, which forks use as they were.
+    others
+        From `scan_program`.
     is_for_one_call
         Whether the forks only serve a call that follows at once, so that nothing is compared.
     may_overlap
@@ -117,6 +136,7 @@ class Heritage:
     def __init__(
         self,
         roots: Iterable[object],
+        others: list[object],
         *,
         is_for_one_call: bool = False,
         may_overlap: bool = True,
@@ -132,12 +152,6 @@ class Heritage:
         own = filter(None, map(sys.modules.get, self.modules.sources))
         values = [*roots, *self.names.values(), *(k for m in own for k in vars(m).values())]
         generator_kinds = _generator_kinds()
-        others = of_classes(
-            gc.get_objects(),
-            lambda k: (
-                issubclass(k, CODE) or issubclass(k, generator_kinds) or home_of_handles(k)
-            ),
-        )
         generators = [] if is_for_one_call else _of_kinds(others, generator_kinds)
         self._generator_states = {id(each): _state_of(each) for each in generators}
         self._reseeded: set[int] | None = None  # None until the reference fork names them

@@ -86,6 +86,28 @@ def helpers_of(code: object) -> list[object]:
     """Return the user's functions that one of them names, also as attributes of modules."""
     if type(code) is not FunctionType or not is_own(code.__globals__.get("__name__")):
         return []
+    named = _named_by(code)
+    return [each for each in named if type(each) is FunctionType and is_own(each.__module__)]
+
+
+def used_by(code: object) -> list[object]:
+    """Return the objects that the user's code names or has, whether it is shipped or not."""
+    if type(code) is FunctionType:
+        is_of_user = is_own(code.__globals__.get("__name__"))
+        return [*own_parts(code), *(_named_by(code) if is_of_user else ())]
+    if isinstance(code, type) and is_own(code.__module__):
+        return [*code.__bases__, *attributes_of_class(code).values()]
+    return []
+
+
+def variables_of(function: FunctionType) -> dict[str, object]:
+    """Return the values of a function's closure and of the globals that it reads, by name."""
+    code, names = function.__code__, globals_of(function)
+    cells = zip(code.co_freevars, map(_content, function.__closure__ or ()), strict=True)
+    return {name: names.get(name) for name in facts_of(code).global_names} | dict(cells)
+
+
+def _named_by(code: FunctionType) -> list[object]:
     facts = facts_of(code.__code__)
     named = [
         *map(globals_of(code).get, facts.global_names),
@@ -93,7 +115,7 @@ def helpers_of(code: object) -> list[object]:
     ]
     for module in [m for m in named if type(m) is ModuleType and is_own(m.__name__)]:
         named += map(vars(module).get, facts.words)
-    return [each for each in named if type(each) is FunctionType and is_own(each.__module__)]
+    return named
 
 
 def walk(

@@ -96,6 +96,8 @@ def reduce_handle(obj: Any) -> object:  # noqa: ANN401 - any handle
         arena, start = internals.place_of_shared_ctype(obj)
         kind = (obj._type_, obj._length_) if hasattr(obj, "_length_") else (type(obj), None)
         return (_attach_ctype, (Descriptor(obj, memory_of_arena(arena)), start, *kind))
+    if home == "tempfile":  # even an incomplete copy would delete the file
+        raise TypeError("cannot pickle a temporary file; pass its name instead")
     if not home.startswith("multiprocessing"):
         return NotImplemented
     parts = (obj, *vars(obj).values())

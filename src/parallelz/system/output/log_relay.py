@@ -6,9 +6,12 @@ bring to engines. Engines then return the records of those loggers with the outp
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import io
 import itertools
 import logging
+import queue
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
@@ -25,6 +28,7 @@ sinks: list[Callable[[Record], object]] = []
 """On an engine: the function that adds a record to the output of the running task."""
 
 _CONSOLE = "<console>"
+_HANDLER = "<handler>"  # the id of the only handler that a record is for
 _RELAYED = "_parallelz_relayed"
 NUMBER = "<number>"
 """The key of the number that its engine has given a record."""
@@ -33,6 +37,7 @@ _numbers = itertools.count()
 
 _PLAIN = (str, float, bool, type(None))
 _FORWARDERS = {"QueueHandler", "SocketHandler"}  # with these, tasks relay their own records
+_STATEFUL = {"BaseRotatingHandler", "BufferingHandler", "SocketHandler", "SysLogHandler"}
 
 
 def _loggers() -> dict[str, logging.Logger]:
@@ -92,6 +97,9 @@ def handle(records: Iterable[Record]) -> None:
         logger, written = logging.getLogger(record.name), vars(record).pop("<files>", ())
         vars(record).pop(NUMBER, None)
         try:
+            if (key := vars(record).pop(_HANDLER, None)) is not None:
+                _emit_with(key, record)
+                continue
             if not logger.isEnabledFor(record.levelno):
                 continue
             if not written:
@@ -102,6 +110,36 @@ def handle(records: Iterable[Record]) -> None:
                         handler.handle(record)
         except Exception:  # noqa: BLE001 - the user's filter must not cost the task's result
             _relay.handleError(record)
+
+
+def _emit_with(key: int, record: logging.LogRecord) -> None:
+    """Pass a record to the handler whose copy in a fork has already applied the filters."""
+    for handler in {each for each in _handlers_for(record) if id(each) == key}:
+        with handler.lock or contextlib.nullcontext():
+            handler.emit(record)
+
+
+def relay_from_fork(sink: Callable[[Record], object]) -> None:
+    """Make the inherited handlers that work only in the program return their records."""
+
+    def emit(handler: logging.Handler, record: logging.LogRecord) -> None:
+        try:
+            sink(_fields_of(record) | {_HANDLER: id(handler)})
+        except Exception:  # noqa: BLE001 - as in all handlers
+            handler.handleError(record)
+
+    for logger in _loggers().values():
+        for handler in filter(_needs_program, logger.handlers):
+            vars(handler)["emit"] = functools.partial(emit, handler)
+
+
+def _needs_program(handler: logging.Handler) -> bool:
+    """Return whether a handler needs the memory, a thread or a connection of its process."""
+    return (
+        any(kind.__name__ in _STATEFUL for kind in type(handler).__mro__)
+        or isinstance(getattr(handler, "queue", None), queue.Queue | queue.SimpleQueue)
+        or isinstance(getattr(handler, "stream", None), io.StringIO)
+    )
 
 
 class _Relay(logging.Handler):
@@ -115,13 +153,18 @@ class _Relay(logging.Handler):
             return
         files = [*filter(None, map(_destination_of, handlers))]
         try:
-            self.format(record)  # which sets `message` and `exc_text`
-            fields = {name: _plain(value) for name, value in vars(record).items()}
-            fields |= {"msg": fields["message"], "args": None, "exc_info": None}
+            fields = _fields_of(record)
             vars(record)[_RELAYED] = True
-            sinks[0](fields | {"<files>": [*map(_plain, files)], NUMBER: next(_numbers)})
+            sinks[0](fields | {"<files>": [*map(_plain, files)]})
         except Exception:  # noqa: BLE001 - as in all handlers
             self.handleError(record)
+
+
+def _fields_of(record: logging.LogRecord) -> Record:
+    _relay.format(record)  # which sets `message` and `exc_text`
+    fields = {name: _plain(value) for name, value in vars(record).items()}
+    fields |= {"msg": fields["message"], "args": None, "exc_info": None}
+    return fields | {NUMBER: next(_numbers)}
 
 
 def _plain(value: object) -> object:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import gc
 import os
@@ -13,6 +14,7 @@ import traceback
 import warnings
 import weakref
 from collections.abc import Callable, Container, Iterable
+from types import BuiltinFunctionType
 from typing import Any, Protocol
 
 from parallelz.system.machine.cores import loaded_libraries
@@ -30,6 +32,7 @@ _HANGING = {
     "TensorFlow": r"/libtensorflow",
     "DuckDB": r"/_?duckdb",
     "OpenMP": r"/lib[gi]?omp",
+    "HiGHS": r"/(_|lib)?highs",
     "TBB": r"/libtbb",
 }
 """Libraries whose copy would wait forever for their threads, and the paths of their code."""
@@ -69,15 +72,46 @@ def _disown_all() -> None:
         owner.disown()
 
 
+debugger_descriptors: set[int] = set()
+"""Those that a debugger has opened while it forked this process. They must stay open."""
+
+_files_at_fork: set[tuple[int, int]] = set()
+
+
+def _is_debugged() -> bool:
+    """Return whether `os.fork` is wrapped. debugpy does that to connect each new process."""
+    return FORKS_SAFELY and type(vars(os)["fork"]) is not BuiltinFunctionType
+
+
+def _open_files() -> set[tuple[int, int]]:
+    """Return each descriptor with its inode, because a new file may get an old number."""
+    found = set()
+    for fd in open_descriptors():
+        with contextlib.suppress(OSError):  # a thread of the debugger has closed it
+            found.add((fd, os.fstat(fd).st_ino))
+    return found
+
+
+def _note_files_at_fork() -> None:
+    global _files_at_fork
+    debugger_descriptors.clear()
+    if _is_debugged():
+        _files_at_fork = _open_files()
+
+
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_disown_all)
+    os.register_at_fork(after_in_child=_note_files_at_fork)
 
 
 def fork() -> int:
     """Fork this process; return the child's pid, and 0 in the child. See `FORKS_SAFELY`."""
     if sys.platform == "win32":
         raise _no_forks()
-    return os.fork()
+    pid = os.fork()
+    if not pid and _is_debugged():
+        debugger_descriptors.update(fd for fd, _ in _open_files() - _files_at_fork)
+    return pid
 
 
 def library_with_threads() -> str:
@@ -126,7 +160,7 @@ def fork_program(
             os.dup2(log, 1)
             os.dup2(log, 2)
             sys.stdout = sys.stderr = open(2, "w", buffering=1, closefd=False)  # noqa: SIM115
-        others = {fd for fd in open_descriptors() if fd not in kept}
+        others = {fd for fd in open_descriptors() - debugger_descriptors if fd not in kept}
         _blank({0} | others | private_descriptors())
         code = run()
     except BaseException:  # noqa: BLE001 - it must not return into the program

@@ -1,8 +1,9 @@
-"""The threads that compiled libraries run in this process; only for Linux (proc(5))."""
+"""The threads of a process, also those of compiled libraries; only for Linux (proc(5))."""
 
 from __future__ import annotations
 
 import contextlib
+import platform
 import re
 import sys
 import threading
@@ -17,18 +18,57 @@ _EXITING_FLAG = 4  # PF_EXITING
 _STACK_BYTES_MAX = 256 * 1024  # far more than the calls of an idle thread take
 _SPIN_MAX_S = 0.3  # idle threads of Intel's OpenMP spin for 0.2 s before they sleep
 _POLL_PERIOD_S = 0.005
+_FUTEX_CALLS = {"x86_64": "202", "aarch64": "98", "riscv64": "98", "ppc64le": "221"}
+_FUTEX_PRIVATE_FLAG = 128  # no other process can end the wait
 
 
 def has_native_threads() -> bool:
     """Return whether there is a thread that is neither Python's nor known to be harmless."""
-    return len(list(_threads())) > len(sys._current_frames())
+    return thread_count() > len(sys._current_frames())
 
 
-def _threads() -> Iterator[Path]:
-    for task in Path("/proc/self/task").iterdir():
+def thread_count() -> int:
+    """Return the number of threads, without those that are known to be harmless."""
+    return len(list(_threads()))
+
+
+def endless_waits(pid: int, *, awake_count: int) -> list[str]:
+    """Describe the threads of a child process that only its other threads can wake.
+
+    Return [] unless that holds for its main thread, and for all others but `awake_count`, or if
+    the system does not tell. If two calls return the same, none has run in between.
+    """
+    with contextlib.suppress(OSError):
+        if _endless_wait(Path(f"/proc/{pid}/task/{pid}")):
+            waits = list(map(_endless_wait, _threads(pid)))
+            if waits.count("") == awake_count:
+                return waits
+    return []
+
+
+def _endless_wait(task: Path) -> str:
+    """Return how often a thread has run, if it waits for its own process without a timeout."""
+    fields = (task / "syscall").read_text().split()
+    if fields[0] != _FUTEX_CALLS.get(platform.machine()):
+        return ""
+    _address, operation, _value, timeout = (int(each, 16) for each in fields[1:5])
+    if timeout or not operation & _FUTEX_PRIVATE_FLAG:
+        return ""
+    status = (task / "status").read_text(errors="replace")
+    if "(sleeping)" not in status:  # a signal has stopped it
+        return ""
+    return " ".join(re.findall(r"ctxt_switches:\s*(\d+)", status))
+
+
+def _threads(pid: int | str = "self") -> Iterator[Path]:
+    for task in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(OSError):  # it has just ended
-            flags = int((task / "stat").read_text().rpartition(")")[2].split()[6])
-            is_harmless = (task / "comm").read_text().startswith(_HARMLESS_THREADS)
+            flags = int(
+                (task / "stat").read_text(errors="replace").rpartition(")")[2].split()[6]
+            )
+            is_harmless = (
+                (task / "comm").read_text(errors="replace").startswith(_HARMLESS_THREADS)
+            )
             if not (flags & _EXITING_FLAG or is_harmless):
                 yield task
 

@@ -127,6 +127,13 @@ def join_threads() -> None:
     shutdown()
 
 
+def stop_executors() -> None:
+    """Stop idle executors, as Python does at its exit. Fallback: `join_threads` does that."""
+    hooks = getattr(_module("threading"), "_threading_atexits", [])
+    while hooks:
+        hooks.pop()()
+
+
 def is_foreign_thread(thread: object) -> bool:
     """Return whether `threading` has not started a thread. Fallback: judge by its name."""
     kind = getattr(_module("threading"), "_DummyThread", None)
@@ -172,6 +179,52 @@ def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
     """Return the random generators of `tempfile`'s objects among these. Fallback: none."""
     kind = getattr(_module("tempfile"), "_RandomNameSequence", None)
     return [vars(each).get("_rng") for each in objects if type(each) is kind]
+
+
+# -- pools of threads, in a fork -------------------------------------------------------
+
+
+def reset_thread_executor(executor: Private) -> None:
+    """Make a `ThreadPoolExecutor` forget its threads and calls. This cannot fail."""
+    threading = _module("threading")
+    executor._threads, executor._work_queue = set(), _module("queue").SimpleQueue()
+    executor._idle_semaphore, executor._shutdown_lock = threading.Semaphore(0), threading.Lock()
+
+
+def reset_thread_pool(pool: Private) -> None:
+    """Make a `ThreadPool` start again at its next use. Fallback: that use waits in vain."""
+
+    def restart() -> None:
+        del pool._check_running
+        pool._check_running()  # a closed pool stays closed
+        start = _module("multiprocessing.pool").ThreadPool.__init__
+        with _needed_to("use a ThreadPool of the program in a task"):
+            start(pool, pool._processes, pool._initializer, pool._initargs)
+
+    pool._check_running = restart
+
+
+def reset_event_loop(loop: Private) -> None:
+    """Give an idle event loop its own selector and wake-up pipe. Fallback: they stay shared."""
+    with contextlib.suppress(AttributeError):
+        if not (loop.is_running() or loop.is_closed()):
+            make_pipe, watched = loop._make_self_pipe, dict(loop._selector.get_map())
+            watched.pop(loop._ssock.fileno(), None)
+            for each in (loop._ssock, loop._csock, loop._selector):
+                each.close()
+            loop._selector = _module("selectors").DefaultSelector()
+            for key in watched.values():
+                with contextlib.suppress(OSError):  # it is closed
+                    loop._selector.register(key.fd, key.events, key.data)
+            make_pipe()
+
+
+def forget_reusable_executor(executor: object) -> None:
+    """Make loky, and so joblib, start its own processes. This cannot fail."""
+    for name in ("joblib.externals.loky.reusable_executor", "loky.reusable_executor"):
+        variables = getattr(sys.modules.get(name), "__dict__", {})
+        if variables.get("_executor") is executor:
+            variables["_executor"] = None
 
 
 # -- os --------------------------------------------------------------------------------

@@ -1,0 +1,141 @@
+"""Warns if the function of a map changes objects of which workers have only copies."""
+
+from __future__ import annotations
+
+import io
+import re
+import sys
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from parallelz.serialize.by_value.captured import Survey
+from parallelz.serialize.by_value.contents import CODE, Contents
+from parallelz.serialize.by_value.walk import functions_in, used_by, variables_of
+from parallelz.serialize.bytecode import Facts, facts_of
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.system.unsharing.files import WRITING_ADVICE, OpenFiles
+from parallelz.system.unsharing.kinds import instances
+
+_OUTPUT = re.compile(
+    r".*(write|save|dump|export|upload|copy|execute).*|to_\w+|tofile|print|run"
+)
+_READING_ON = frozenset(["next", "read", "readline", "readinto", "load", "fromfile"])
+_WRITING = frozenset(["write", "writelines", "writer", "print", "dump", "savetxt", "to_csv"])
+_READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile")
+
+
+class _Use(NamedTuple):
+    """A variable outside a function of the user, and what that function does."""
+
+    name: str
+    value: Any
+    facts: Facts
+
+    @property
+    def is_change(self) -> bool:
+        return self.name in self.facts.changed | self.facts.changed_cells
+
+    @property
+    def is_sum(self) -> bool:
+        is_assigned = self.name in self.facts.bound | self.facts.nonlocals
+        return is_assigned and type(self.value) in (int, float)
+
+
+def _uses_by(function: object) -> list[_Use]:
+    return [
+        _Use(name, value, facts_of(each.__code__))
+        for each in functions_in(function, used_by)
+        if is_own(each.__globals__.get("__name__"))
+        for name, value in variables_of(each).items()
+    ]
+
+
+def check_filled(function: object) -> Iterator[str]:
+    """Check a function that has returned nothing, and so was called for its effects."""
+    uses = _uses_by(function)
+    changes = [use for use in uses if use.is_change]
+    copies = [use for use in changes if _is_copied(use.value)]
+    words = (word for use in uses for word in use.facts.words)
+    has_output = len(copies) < len(changes) or any(map(_OUTPUT.fullmatch, words))
+    read = {use.name for use in uses if use.name in use.facts.read}
+    for use in (*copies, *(use for use in uses if use.is_sum)):
+        if not (has_output and use.name in read):  # otherwise it is scratch space or a cache
+            yield (
+                f"the function returns nothing, and changes {use.name!r}. Each worker changes"
+                " only its own copy, so your program's variable stays as it was. Return the"
+                " values instead, and use the list that map returns"
+            )
+            return
+
+
+def _is_copied(value: object) -> bool:
+    """Return whether a value is plain data. A library's object may write to a file."""
+    if instances([value], "pandas.DataFrame", "pandas.Series", "xarray.DataArray"):
+        return True
+    contents = Contents(value)
+    is_plain = not contents.opaque and all(is_own(kind.__module__) for kind in contents.classes)
+    return is_plain and bool(contents.members) and all(map(_has_own_memory, contents.arrays))
+
+
+def _has_own_memory(array: Any) -> bool:  # noqa: ANN401 - of numpy
+    while type(array.base) is type(array):
+        array = array.base
+    return array.base is None
+
+
+def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
+    """Check for uses of the program's files that workers cannot observe themselves."""
+    uses = _uses_by(function)
+    seeks = any("seek" in use.facts.words for use in uses)
+    for use in uses:
+        if _is_reader(use.value) and use.facts.words & _READING_ON and not seeks:
+            yield (
+                f"the function reads on in the open file {use.name!r}. Each worker has its own"
+                " position there, so tasks read the same data twice. Map over the lines or"
+                " records instead, or call seek in the function"
+            )
+        elif _writes_to_memory(use, files) or (files and _writes_to_buffer(use, files)):
+            yield (
+                f"the function writes to an open file through {use.name!r}. Each worker has its"
+                f" own copy of that object, so data may be lost or damaged. {WRITING_ADVICE}"
+            )
+
+
+def _is_reader(value: Any) -> bool:  # noqa: ANN401 - any object
+    if instances([value], *_READERS):
+        return not value.closed and not value.writable()
+    return bool(instances([value], "_csv.Reader", "csv.DictReader"))
+
+
+def _writes_to_memory(use: _Use, files: OpenFiles | None) -> bool:
+    """Return whether text goes to a `StringIO`. That is how a readable text file is pickled."""
+    file, words = use.value, use.facts.words
+    if type(file) is not io.StringIO and (files or type(file) is not io.TextIOWrapper):
+        return False
+    is_written = words & _WRITING and not words & {"getvalue", *_READING_ON}
+    return bool(is_written) and not file.closed and file.readable() and file.writable()
+
+
+def _is_of_library(value: object) -> bool:
+    module = type(value).__module__
+    is_standard = module.partition(".")[0] in sys.stdlib_module_names
+    return not (is_standard or is_own(module) or issubclass(type(value), CODE))
+
+
+def _writes_to_buffer(use: _Use, files: OpenFiles) -> bool:
+    """Return whether a library's object may keep data that it would write when it is closed."""
+    if not _is_of_library(use.value):
+        return False
+    methods = (word for word in use.facts.words if word.startswith("write"))
+    is_written = use.is_change or any(hasattr(type(use.value), each) for each in methods)
+    if is_written and files.native_outputs:
+        survey = Survey()
+        survey.code_in(use.value)
+        if not survey.is_complete:  # data could be pickled
+            return True
+    return files.has_binary_output and any(
+        type(each) is io.BufferedWriter
+        and not each.closed
+        and each.fileno() in files.descriptors
+        for each in Contents(use.value).opaque
+    )

@@ -1,0 +1,84 @@
+"""Finds the connections on which workers would read each other's answers."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import re
+import socket
+import stat
+import sys
+import traceback
+from collections.abc import Iterable
+
+from parallelz.system.unsharing.descriptors import OpenDescriptor
+from parallelz.system.unsharing.kinds import imported, instances
+
+_PROGRAM = "subprocess.Popen"
+_LOCKS = (
+    "multiprocessing.synchronize.Lock",
+    "multiprocessing.synchronize.RLock",
+    "multiprocessing.synchronize.Condition",
+    "multiprocessing.managers.AcquirerProxy",
+)
+_SEMAPHORE = "multiprocessing.synchronize.Semaphore"
+_OF_CONNECTIONS = re.compile(r"connect|broken ?pipe|socket|\bEOF|\bSSL", re.IGNORECASE)
+
+HINT = (
+    "Workers cannot share the connections and pipes that your program has open, because they"
+    " would get each other's answers. If the function needs one, connect inside the function."
+)
+
+
+def kinds() -> tuple[type, ...]:
+    """Return the classes of the objects that this module needs."""
+    return (io.FileIO, *imported(_PROGRAM, _SEMAPHORE, *_LOCKS))
+
+
+def connections_among(
+    descriptors: Iterable[OpenDescriptor], objects: list[object]
+) -> list[OpenDescriptor]:
+    """Return the streams to servers, and the pipes through which other programs answer.
+
+    The pipes and queues of `multiprocessing` are neither, and are made to be shared.
+    """
+    files = [each for each in instances(objects, "io.FileIO") if "r" in each.mode]
+    # If a question got through, the program would later read its answer.
+    programs = (each for each in instances(objects, _PROGRAM) if getattr(each, "stdout", None))
+    files += (each.stdin for each in programs if each.stdin)
+    pipes = set()
+    for file in files:
+        with contextlib.suppress(ValueError):  # it is closed
+            pipes.add(file.fileno())
+    return [
+        each for each in descriptors if (each.is_pipe and each.fd in pipes) or _is_stream(each)
+    ]
+
+
+def _is_stream(file: OpenDescriptor) -> bool:
+    """Return whether this is a connected stream socket, and not half of a nameless pair."""
+    if sys.platform == "linux" and stat.S_ISSOCK(file.status.st_mode):
+        with (
+            contextlib.suppress(OSError),  # it is not connected
+            # Without this type, a default timeout would make the program's socket non-blocking.
+            socket.socket(type=socket.SOCK_NONBLOCK, fileno=os.dup(file.fd)) as copy,
+        ):
+            kind = copy.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE)
+            return kind == socket.SOCK_STREAM and bool(copy.getpeername() or copy.getsockname())
+    return False
+
+
+def has_process_lock(objects: list[object]) -> bool:
+    """Return whether processes can take turns by means of one of these objects."""
+    semaphores = instances(objects, _SEMAPHORE)
+    return bool(instances(objects, *_LOCKS)) or any(
+        each.get_value() == 1 for each in semaphores
+    )
+
+
+def may_be_about_connection(error: BaseException) -> bool:
+    """Return whether an error deserves the `HINT`. Each driver has its own classes for that."""
+    errors = filter(lambda each: each is not None, (error, error.__cause__, error.__context__))
+    lines = (line for each in errors for line in traceback.format_exception_only(each))
+    return any(map(_OF_CONNECTIONS.search, lines))

@@ -1,0 +1,114 @@
+"""The open file descriptors of the program, and how a fork replaces one."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import stat
+import sys
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from parallelz.system.processes.forks import private_descriptors
+
+if sys.platform != "win32":
+    import fcntl
+
+
+class OpenDescriptor(NamedTuple):
+    """A descriptor as it was before the fork."""
+
+    fd: int
+    path: str
+    status: os.stat_result
+    flags: int
+    position: int  # 0 unless it is a regular file
+
+    @property
+    def is_regular(self) -> bool:
+        """Whether it is a regular file."""
+        return stat.S_ISREG(self.status.st_mode)
+
+    @property
+    def is_pipe(self) -> bool:
+        """Whether it is a pipe."""
+        return stat.S_ISFIFO(self.status.st_mode)
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether it was opened for reading."""
+        return not self.flags & os.O_WRONLY
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether it was opened for writing."""
+        return bool(self.flags & (os.O_WRONLY | os.O_RDWR))
+
+    @property
+    def always_appends(self) -> bool:
+        """Whether writes go to the end, whatever the position is."""
+        return bool(self.flags & os.O_APPEND)
+
+    def is_same_file_as(self, fd: int) -> bool:
+        """Return whether a descriptor now leads to this file."""
+        try:
+            return os.path.samestat(os.fstat(fd), self.status)
+        except OSError:
+            return False
+
+    def is_open(self) -> bool:
+        """Return whether it is still there. Some libraries close theirs in each fork."""
+        return self.is_same_file_as(self.fd)
+
+    def has_changed(self) -> bool:
+        """Return whether any process has written to the file since."""
+        if not self.is_open():
+            return False
+        now, before = os.fstat(self.fd), self.status
+        return (now.st_mtime_ns, now.st_size) != (before.st_mtime_ns, before.st_size)
+
+    def reopen(self, position: int) -> None:
+        """Give this process its own position. If the system refuses, each use will fail."""
+        flags = self.flags & (os.O_WRONLY | os.O_RDWR | os.O_APPEND)
+        try:
+            own = os.open(f"/proc/self/fd/{self.fd}", flags)  # works for deleted files, too
+            os.lseek(own, position, os.SEEK_SET)
+        except OSError:
+            self.disconnect()
+        else:
+            self._replace_with(own)
+
+    def disconnect(self) -> None:
+        """Make reads and writes fail in this process, as if a connection had been dropped."""
+        self._replace_with(socket.socket().detach())
+
+    def _replace_with(self, new: int) -> None:
+        os.dup2(new, self.fd, inheritable=os.get_inheritable(self.fd))
+        os.close(new)
+
+
+def describe(fds: Iterable[int]) -> dict[int, OpenDescriptor]:
+    """Return those of the descriptors that the workers inherit, by their numbers."""
+    found: dict[int, OpenDescriptor] = {}
+    if sys.platform != "win32":
+        for fd in set(fds) - private_descriptors() - {0}:
+            with contextlib.suppress(OSError):  # another thread has closed it
+                path, status = os.readlink(f"/proc/self/fd/{fd}"), os.fstat(fd)
+                flags = fcntl.fcntl(fd, fcntl.F_GETFL)
+                position = os.lseek(fd, 0, os.SEEK_CUR) if stat.S_ISREG(status.st_mode) else 0
+                found[fd] = OpenDescriptor(fd, path, status, flags, position)
+    return found
+
+
+def write_whole(file: OpenDescriptor, data: bytes) -> None:
+    """Write all the data, without that of another worker in between."""
+    if sys.platform != "win32":
+        if file.is_pipe:  # unlike a file, it takes only 4 KiB in one piece
+            fcntl.lockf(file.fd, fcntl.LOCK_EX)
+        try:
+            while data:
+                data = data[os.write(file.fd, data) :]
+        finally:
+            if file.is_pipe:
+                fcntl.lockf(file.fd, fcntl.LOCK_UN)

@@ -1,0 +1,20 @@
+"""Selects objects by the full names of their classes, without importing those."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from typing import Any
+
+
+def imported(*names: str) -> tuple[type, ...]:
+    """Return those of the classes whose modules the program has imported."""
+    places = (name.rpartition(".") for name in names)
+    found = (getattr(sys.modules.get(module), name, None) for module, _, name in places)
+    return tuple(each for each in found if isinstance(each, type))
+
+
+def instances(objects: Iterable[object], *names: str) -> list[Any]:
+    """Return the objects of these classes and their subclasses."""
+    kinds = imported(*names)
+    return [each for each in objects if issubclass(type(each), kinds)]

@@ -1,0 +1,26 @@
+"""Makes the program's pools and event loops usable in a fork, which lacks their threads."""
+
+from __future__ import annotations
+
+from parallelz.system.python import internals
+from parallelz.system.unsharing.kinds import imported, instances
+
+_RESETS = {
+    "concurrent.futures.thread.ThreadPoolExecutor": internals.reset_thread_executor,
+    "multiprocessing.pool.ThreadPool": internals.reset_thread_pool,
+    "asyncio.selector_events.BaseSelectorEventLoop": internals.reset_event_loop,
+    "joblib.externals.loky.ProcessPoolExecutor": internals.forget_reusable_executor,
+    "loky.ProcessPoolExecutor": internals.forget_reusable_executor,
+}
+
+
+def kinds() -> tuple[type, ...]:
+    """Return the classes of the objects that `reset` needs."""
+    return imported(*_RESETS)
+
+
+def reset(objects: list[object]) -> None:
+    """Make each pool start new threads when a task uses it."""
+    for name, reset_one in _RESETS.items():
+        for each in instances(objects, name):
+            reset_one(each)

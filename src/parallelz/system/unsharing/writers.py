@@ -1,0 +1,133 @@
+"""Lets several workers write through their copies of one Python file.
+
+The layers of a file call each other's methods by name. So an attribute on a lower layer also
+sees the calls of those who keep a method of the top one, as a `csv.writer` does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from parallelz.system.unsharing.descriptors import OpenDescriptor, write_whole
+
+LAYERS = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom, io.FileIO)
+"""The classes of which a writable file consists, from the top."""
+
+HELD_BYTES_MAX = 16 * 2**20  # of one file; a task that writes more is written in parts
+
+
+def plain_files(objects: Iterable[Any]) -> dict[io.FileIO, list[Any]]:
+    """Return the layers of each open, writable file without compression, by the lowest one."""
+    found: dict[io.FileIO, list[Any]] = {}
+    layers = (each for each in objects if type(each) in LAYERS)
+    for layer in sorted(layers, key=lambda each: LAYERS.index(type(each))):
+        with contextlib.suppress(ValueError):  # it is closed or detached
+            raw = layer.buffer if type(layer) is io.TextIOWrapper else layer
+            raw = getattr(raw, "raw", raw) if type(raw) in LAYERS else None
+            if type(raw) is io.FileIO and raw.writable():
+                found.setdefault(raw, []).append(layer)
+    return found
+
+
+def flush_before_fork(layers: list[Any]) -> None:
+    """Write what the program has buffered, so that it comes before the lines of tasks."""
+    for layer in layers:
+        with contextlib.suppress(OSError, ValueError):  # the program will meet that itself
+            layer.flush()
+            if type(layer) is io.TextIOWrapper and not os.fstat(layer.fileno()).st_size:
+                layer.write("")  # or each worker would write the encoding's byte order mark
+                layer.flush()
+
+
+class SharedWriter:
+    """A worker's side of a file that the program has open for writing.
+
+    If the program stands at the end, all workers append at its position, as do the programs
+    that tasks start. A worker that seeks gets its own position. Text is held back until its
+    task flushes or ends, so that the lines of one task stay whole and together.
+
+    Parameters
+    ----------
+    warn
+        Called with the path at a write that may not give what a loop gives.
+    """
+
+    def __init__(
+        self, file: OpenDescriptor, layers: list[Any], warn: Callable[[str], object]
+    ) -> None:
+        self._file, self._layers, self._warn = file, layers, warn
+        self._raw = raw = layers[-1]
+        self._is_text = type(layers[0]) is io.TextIOWrapper
+        self._held = bytearray()
+        self._lock = threading.RLock()  # for the threads of a task
+        self._is_shared = True
+        self._drop_buffers()
+        raw.write = self._write
+        if file.is_regular:
+            raw.seek = self._seek
+            if file.is_readable and file.position != file.status.st_size:
+                self._unshare(file.position)
+        if self._is_text:
+            text = layers[0]
+            self._newline = "\n".encode(text.encoding).removeprefix("".encode(text.encoding))
+            self._flush_buffer, text.buffer.flush = text.buffer.flush, self._flush
+
+    def _drop_buffers(self) -> None:
+        """Forget the data and the lock of a thread that was writing during the fork."""
+        self._raw.write = len
+        for layer in reversed(self._layers[:-1]):
+            if type(layer) is io.TextIOWrapper:
+                layer.flush()
+            else:
+                layer.__init__(self._raw)
+
+    def end_task(self) -> None:
+        """Write all that the task has left in buffers."""
+        if not self._raw.closed:
+            self._layers[0].flush()
+            if self._held:
+                self._release(len(self._held))
+
+    def _write(self, data: bytes) -> int | None:
+        if not (self._is_text and (self._is_shared or self._file.always_appends)):
+            self._warn(self._file.path)
+            return io.FileIO.write(self._raw, data)
+        with self._lock:
+            self._held += data
+            if len(self._held) > HELD_BYTES_MAX and self._newline in bytes(data):
+                self._release_lines()
+        return len(data)
+
+    def _flush(self) -> None:
+        self._flush_buffer()
+        if self._held:
+            self._release_lines()
+
+    def _release_lines(self) -> None:
+        with self._lock:
+            if (last := self._held.rfind(self._newline)) >= 0:
+                self._release(last + len(self._newline))
+
+    def _release(self, count: int) -> None:
+        with self._lock:
+            data = bytes(self._held[:count])
+            del self._held[:count]
+            write_whole(self._file, data)
+
+    def _seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        # Each flush seeks by 0, and a seek to the end only prepares to append.
+        if self._is_shared and (offset or whence == os.SEEK_SET):
+            self._release(len(self._held))
+            if not self._is_text and self._file.has_changed():
+                self._warn(self._file.path)  # numpy writes to the descriptor, and then seeks
+            self._unshare(self._raw.tell())
+        return io.FileIO.seek(self._raw, offset, whence)
+
+    def _unshare(self, position: int) -> None:
+        self._is_shared = False
+        self._file.reopen(position)
