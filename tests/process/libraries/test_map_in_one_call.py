@@ -84,6 +84,7 @@ def test_threads_and_nested_maps_share_nothing():
         ((abs, [1]), {"n": 0}, "1 or more"),
         ((abs, [1]), {"n_jobs": 2}, "Did you mean n?"),
         ((abs, [1]), {"retrys": 2}, "Did you mean retries?"),
+        ((abs, [1]), {"memory_limit": "1G"}, 'cluster_options={"memory_limit"'),
         ((abs, [1]), {"timeout": 2}, "max_runtime"),
         ((abs, [1]), {"seed": "one"}, "seed must be"),
         ((abs, [1]), {"retries": -1}, "retries must be"),
@@ -140,6 +141,22 @@ def test_a_script_shows_one_typo_once(tmp_path):
     assert done.returncode == 1
     assert done.stderr.count("'reslt' is not defined") == 1
     assert len(done.stderr.splitlines()) < 18, done.stderr
+
+
+CONTEXTS = """
+import math, parallelz
+math.mark = True
+for context in (None, "spawn", "forkserver", "loky"):
+    print(*parallelz.map(lambda _: hasattr(math, "mark"), [0], context=context, progress=False))
+"""
+
+
+@pytest.mark.linux(reason="only Linux forks")
+def test_a_context_may_be_a_string_and_an_unknown_one_gets_a_warning():
+    command = [sys.executable, "-c", CONTEXTS]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["True", "False", "False", "True"]
+    assert re.findall(r"UsageWarning: the context '(\w+)'", done.stderr) == ["loky"]
 
 
 def test_it_warns_if_the_function_has_a_parameter_n():
