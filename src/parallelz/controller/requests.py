@@ -83,6 +83,7 @@ LEFT_BEHIND = (
     " avoid that, let a program wait for such tasks before it ends"
 )
 LIVE_KEPT_MAX = 100  # unacknowledged envelopes, beyond which a client gets no live output
+LIVE_KEPT_BYTES_MAX = 16 * 1024 * 1024  # the same in bytes
 
 MEASURING_PERIOD_S = 5.0
 
@@ -381,7 +382,9 @@ class Requests:
         if client is None or client.role != "client":
             return
         link = client.control
-        if link.routing_id is not None and link.sender.kept_count <= LIVE_KEPT_MAX:
+        sender = link.sender
+        is_slow = sender.kept_count > LIVE_KEPT_MAX or sender.kept_bytes > LIVE_KEPT_BYTES_MAX
+        if link.routing_id is not None and not is_slow:
             link.put(structs.replace(message, engine_id=engine.engine_id))
 
     def _show_widgets(self, engine: Session, message: WidgetsChanged) -> None:

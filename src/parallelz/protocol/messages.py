@@ -433,7 +433,7 @@ class LiveOutput(Message, frozen=True):
     run: int  # `RunTask.run`
     stdout: str = ""
     stderr: str = ""
-    lengths: tuple[int, int] = (0, 0)  # total length of stdout and stderr so far
+    lengths: tuple[int, int] = (0, 0)  # of both streams, up to the ends of these texts
     displays: bytes = b""  # as in `Outputs`
     data: list[Published] = []
     engine_id: EngineId = EngineId(-1)

@@ -279,8 +279,8 @@ def metadata_of(ledger: Ledger, submission: Submission, index: int) -> Metadata:
         _note_engine(metadata, ledger, live.engine_id)
     if live is not None:
         metadata.update(
-            stdout=live.stdout + live.changing[0],
-            stderr=live.stderr + live.changing[1],
+            stdout=live.stdout.after(0) + live.changing[0],
+            stderr=live.stderr.after(0) + live.changing[1],
             outputs=live.displays,
             data=published(live.data),
         )

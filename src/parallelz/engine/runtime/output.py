@@ -34,7 +34,6 @@ from parallelz.system.output.streams import unbuffer_c_stdout
 from parallelz.system.output.terminal_lines import ChangingLines
 
 _NEW_LENGTH_MAX = 4096  # characters that `write` collects before it sorts them
-LIVE_LENGTH_MAX = 64 * 1024  # characters of one stream per live update
 DISPLAYS_COUNT_MAX = 1000
 DISPLAYS_BYTES_MAX = 32 * 1024 * 1024  # per task; the value of a cell may be as large again
 RECORDS_COUNT_MAX = 100_000  # per task
@@ -108,7 +107,8 @@ class TaskStream(io.TextIOBase):
         self._new_length = 0
         self.changing = ChangingLines()  # such as progress bars
         self._live: list[str] = []  # not yet taken by `take_live`
-        self._live_length = self._live_cut_length = 0
+        self._live_room = STREAM_LENGTH_MAX
+        self.live_end = 0  # the position in the stream where `_live` ends
         self.length = 0  # of everything that this task has written, and that stays
         self._written = TruncatedText()
         self._shown = TruncatedText()  # as on a terminal, with the last state of progress bars
@@ -170,10 +170,12 @@ class TaskStream(io.TextIOBase):
                 self.write_idle(head + (cut_mark(skipped) if skipped else "") + rest)
         elif head:
             self._add(head)
-            self._written.cut_length += skipped
-            self._shown.cut_length += skipped
-            self._live_cut_length += skipped
-            self.length += skipped
+            if skipped:
+                self._sort_in()
+                self._written.cut_length += skipped
+                self._shown.cut_length += skipped
+                self._live_room = 0
+                self.length += skipped
             self._add(rest)
         return True
 
@@ -185,7 +187,7 @@ class TaskStream(io.TextIOBase):
 
     def _sort_in(self) -> None:
         """Take the collected text, except lines that may still change."""
-        text = "".join(self._new)
+        text = sendable_text("".join(self._new))  # now, because it changes the length
         self._new.clear()
         self._new_length = 0
         self._written.add(text)
@@ -195,12 +197,11 @@ class TaskStream(io.TextIOBase):
         """Add text that can no longer change to the live output and the shown text."""
         if not text:
             return
+        if live := text[: self._live_room]:
+            self._live.append(live)
+            self._live_room -= len(live)
+            self.live_end = self.length + len(live)
         self.length += len(text)
-        live_room = LIVE_LENGTH_MAX - self._live_length
-        if live_room > 0:
-            self._live.append(text[:live_room])
-            self._live_length += len(self._live[-1])
-        self._live_cut_length += max(len(text) - max(live_room, 0), 0)
         self._shown.add(text)
 
     def disown(self, lock: threading.RLock) -> None:
@@ -210,17 +211,17 @@ class TaskStream(io.TextIOBase):
         self.is_catching = False
 
     def take_live(self) -> str:
-        """Return the text written since the last call, at most `LIVE_LENGTH_MAX` of it."""
+        """Return the text written since the last call, up to `live_end`; skip the rest."""
         with self._lock:
             self._sort_in()
             self._keep(self.changing.settle())
             text = "".join(self._live)
-            if self._live_cut_length:
-                text += (
-                    f"\n... {self._live_cut_length} more characters come with the result ...\n"
-                )
+            if not text:
+                self.live_end = self.length
+            elif self.live_end < self.length:
+                self._on_news()  # the next update shows the client what was skipped
             self._live.clear()
-            self._live_length = self._live_cut_length = 0
+            self._live_room = STREAM_LENGTH_MAX
         return text
 
     def take(self) -> tuple[str, str, int]:
@@ -528,15 +529,12 @@ class TaskOutput:
             live = LiveOutput(
                 task.task_id,
                 task.run,
-                sendable_text(stdout.take_live()),
-                sendable_text(stderr.take_live()),
-                (stdout.length, stderr.length),
+                stdout.take_live(),
+                stderr.take_live(),
+                (stdout.live_end, stderr.live_end),
                 _encode_displays(displays),
                 data,
-                changing=(
-                    sendable_text(stdout.changing.text),
-                    sendable_text(stderr.changing.text),
-                ),
+                changing=(stdout.changing.text, stderr.changing.text),
                 displays_start=displays_start,
                 records=records,
             )
@@ -580,13 +578,13 @@ class TaskOutput:
             err, err_shown, err_cut = stderr.take()
         has_changed = (out, err) != (out_shown, err_shown)
         return Outputs(
-            sendable_text(out),
-            sendable_text(err),
+            out,
+            err,
             _encode_displays(displays),
             _encode_shown(result) if result else b"",
             published,
             (out_cut, err_cut),
-            (sendable_text(out_shown), sendable_text(err_shown)) if has_changed else None,
+            (out_shown, err_shown) if has_changed else None,
             **facts,
         )
 

@@ -13,6 +13,7 @@ from parallelz.transport.sockets import Waker
 
 LIVE_PERIOD_S = 0.1  # how long the output of a running task is collected before it is sent
 LIVE_KEPT_MAX = 50  # unacknowledged envelopes; beyond this, no live output is sent
+LIVE_KEPT_BYTES_MAX = 4 * 1024 * 1024  # the same in bytes, so that a flood cannot clog the link
 
 
 class LiveSender:
@@ -49,7 +50,8 @@ class LiveSender:
             self.due_s = min(self.due_s, now_s + LIVE_PERIOD_S)
         if now_s < self.due_s:
             return
-        if self._control.sender.kept_count > LIVE_KEPT_MAX:
+        sender = self._control.sender
+        if sender.kept_count > LIVE_KEPT_MAX or sender.kept_bytes > LIVE_KEPT_BYTES_MAX:
             self.due_s = now_s + LIVE_PERIOD_S
             return
         self.due_s = math.inf

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any, NamedTuple
 
 import msgspec
 
 from parallelz.client.results.task_group import TaskRef
+from parallelz.client.wire.pending.live_output import StreamText
 from parallelz.ids import EngineId
 from parallelz.protocol.outputs import Outputs, cut_mark
 
 NOTHING = {"data": {"text/plain": ""}}
 """Takes the place of a display that the task has removed."""
+
+LATE_MARK = "\n... from the characters that were left out above ...\n"
 
 
 class NewOutput(NamedTuple):
@@ -29,7 +31,7 @@ class OutputReader:
 
     def __init__(self, place: TaskRef) -> None:
         self._submission, self._index = place
-        self._lengths = (0, 0)  # of what was read of stdout and stderr
+        self._stdout, self._stderr = _StreamReader(), _StreamReader()
         self._displays: list[dict[str, Any]] = []
         self._run = 0
 
@@ -42,23 +44,19 @@ class OutputReader:
             engine_id = answer.engine_id
             stdout, stderr = outputs.shown or (outputs.stdout, outputs.stderr)
             texts = (
-                _rest_of(stdout, outputs.left_out[0], self._lengths[0]),
-                _rest_of(stderr, outputs.left_out[1], self._lengths[1]),
+                self._stdout.finish(stdout, outputs.left_out[0]),
+                self._stderr.finish(stderr, outputs.left_out[1]),
             )
             displays = msgspec.msgpack.decode(outputs.displays) if outputs.displays else []
             changing = ("", "")
-            self._lengths = (sys.maxsize, sys.maxsize)
         elif live is not None:
             if live.run > self._run:
-                self._lengths, self._displays, self._run = (0, 0), [], live.run
+                self._stdout, self._stderr = _StreamReader(), _StreamReader()
+                self._displays, self._run = [], live.run
             engine_id = live.engine_id
-            texts = (
-                _last_of(live.stdout, live.lengths[0] - self._lengths[0]),
-                _last_of(live.stderr, live.lengths[1] - self._lengths[1]),
-            )
+            texts = self._stdout.read(live.stdout), self._stderr.read(live.stderr)
             displays = live.displays
             changing = live.changing
-            self._lengths = live.lengths
         else:
             return None
         known = self._displays
@@ -72,29 +70,27 @@ class OutputReader:
         return NewOutput(engine_id, texts, new, changing)
 
 
-def _last_of(text: str, length: int) -> str:
-    """Return the last `length` characters, after a marker if some of them are missing."""
-    if length <= 0:
-        return ""
-    if length > len(text):
-        return cut_mark(length - len(text)) + text
-    return text[-length:]
+class _StreamReader:
+    """Returns each character of a stream at most once."""
 
+    def __init__(self) -> None:
+        self._position = 0
+        self._missed: list[range] = []
 
-def _rest_of(text: str, left_out: int, shown_length: int) -> str:
-    """Return the output after its first `shown_length` characters.
+    def read(self, stream: StreamText) -> str:
+        """Return the new text, with a marker wherever some is missing."""
+        start, self._position = self._position, max(self._position, stream.length)
+        self._missed += (k for k in stream.between(start, stream.length) if type(k) is range)
+        return stream.after(start)
 
-    Parameters
-    ----------
-    text
-        The output, with a marker in place of the omitted part.
-    left_out
-        How many characters were left out.
-    """
-    if not left_out:
-        return text[shown_length:]
-    if not shown_length:
-        return text
-    mark = cut_mark(left_out)
-    head, _, tail = text.partition(mark)
-    return _last_of(tail, len(head) + left_out + len(tail) - shown_length)
+    def finish(self, text: str, left_out: int) -> str:
+        """Return all unread text of a result, which has a marker for `left_out` characters."""
+        if not (left_out or self._missed):
+            start, self._position = self._position, len(text)
+            return text[start:]
+        head, _, tail = text.partition(cut_mark(left_out)) if left_out else (text, "", "")
+        stream = StreamText(((0, head), (len(head) + left_out, tail)))
+        rest = self.read(stream)
+        missed, self._missed = self._missed, []
+        late = (piece for each in missed for piece in stream.between(each.start, each.stop))
+        return rest + "".join(LATE_MARK + each for each in late if isinstance(each, str))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -10,9 +10,53 @@ import msgspec
 from parallelz.errors import SerializationError
 from parallelz.ids import NOWHERE, EngineId
 from parallelz.protocol.messages import LiveOutput
-from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Published
+from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Published, cut_mark
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.payload import load
+
+KEPT_LENGTH_MAX = 2 * STREAM_LENGTH_MAX  # two updates may arrive before a reader looks
+
+
+class StreamText(msgspec.Struct, frozen=True):
+    """The known parts of a stream, each with its position. Text between them is missing."""
+
+    parts: tuple[tuple[int, str], ...] = ((0, ""),)
+
+    @property
+    def length(self) -> int:
+        """The length of the whole stream so far."""
+        start, text = self.parts[-1]
+        return start + len(text)
+
+    def extended(self, text: str, end: int) -> StreamText:
+        """Return a stream that also has the text up to `end`, and lacks the oldest text."""
+        if end <= self.length:
+            return self
+        parts = [*self.parts]
+        if end - len(text) <= self.length:
+            text = parts.pop()[1] + text[self.length - end :]
+        parts.append((end - len(text), text))
+        surplus = sum(len(each) for _, each in parts) - KEPT_LENGTH_MAX
+        while surplus > 0:
+            start, oldest = parts.pop(0)
+            if len(oldest) > surplus:
+                parts.insert(0, (start + surplus, oldest[surplus:]))
+            surplus -= len(oldest)
+        return StreamText(tuple(parts))
+
+    def between(self, start: int, end: int) -> Iterator[str | range]:
+        """Yield the texts between two positions, and a range for each that is missing."""
+        for position, text in self.parts:
+            if missing := range(start, min(position, end)):
+                yield missing
+            if position < end and (known := text[max(start - position, 0) : end - position]):
+                yield known
+            start = max(start, position + len(text))
+
+    def after(self, start: int) -> str:
+        """Return the text from a position on, with a marker wherever some is missing."""
+        pieces = self.between(start, self.length)
+        return "".join(k if isinstance(k, str) else cut_mark(len(k)) for k in pieces)
 
 
 class LiveTask(msgspec.Struct):
@@ -25,18 +69,15 @@ class LiveTask(msgspec.Struct):
     run
         The run of the task. A new run gets a new object.
     stdout, stderr
-        The last `STREAM_LENGTH_MAX` characters.
-    lengths
-        The total lengths of stdout and stderr so far.
+        The last `KEPT_LENGTH_MAX` characters that have arrived.
     changing
         Progress bars and other lines that follow stdout and stderr, and may still change.
     """
 
     run: int
     engine_id: EngineId = NOWHERE
-    stdout: str = ""
-    stderr: str = ""
-    lengths: tuple[int, int] = (0, 0)
+    stdout: StreamText = StreamText()
+    stderr: StreamText = StreamText()
     changing: tuple[str, str] = ("", "")
     displays: list[dict[str, Any]] = []
     data: list[Published] = []
@@ -46,10 +87,9 @@ class LiveTask(msgspec.Struct):
         if message.run < self.run:
             return
         self.engine_id = message.engine_id
-        self.lengths = message.lengths
         self.changing = message.changing
-        self.stdout = (self.stdout + message.stdout)[-STREAM_LENGTH_MAX:]
-        self.stderr = (self.stderr + message.stderr)[-STREAM_LENGTH_MAX:]
+        self.stdout = self.stdout.extended(message.stdout, message.lengths[0])
+        self.stderr = self.stderr.extended(message.stderr, message.lengths[1])
         new = msgspec.msgpack.decode(message.displays) if message.displays else ()
         if new or message.displays_start < len(self.displays):
             self.displays = [*self.displays[: message.displays_start], *new]
@@ -59,9 +99,8 @@ class LiveTask(msgspec.Struct):
         """Keep lines that can no longer change, because the engine has died."""
         stdout, stderr = self.changing
         self.changing = ("", "")
-        self.stdout += stdout
-        self.stderr += stderr
-        self.lengths = (self.lengths[0] + len(stdout), self.lengths[1] + len(stderr))
+        self.stdout = self.stdout.extended(stdout, self.stdout.length + len(stdout))
+        self.stderr = self.stderr.extended(stderr, self.stderr.length + len(stderr))
 
 
 def published(parts: list[Published]) -> dict[str, object] | SerializationError:
