@@ -26,7 +26,8 @@ from parallelz.serialize.reducers.unsendable import never_sent
 class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
     """A replacement for `concurrent.futures.ProcessPoolExecutor`, with the workers of a `Pool`.
 
-    If a worker dies, only its call fails, with `EngineError`, and the executor keeps working.
+    If a worker dies, only its call fails, and the executor keeps working. The error is both
+    an `EngineError` and a ``BrokenProcessPool``.
 
     Parameters
     ----------

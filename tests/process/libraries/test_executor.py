@@ -293,12 +293,23 @@ def test_cancel_keeps_from_running_what_has_not_started(
         waiting.result()
     assert called == [waiting]
     assert waiting.cancel()
-    assert not running[0].cancel()
+    with monkeypatch.context() as patch:  # if it waited, a loop would never catch up
+        patch.setattr(executor, "wait_for", None)
+        assert not running[0].cancel()
     assert running[0].running()
     (tmp_path / "go").touch()
     assert [f.result(TIMEOUT_S) for f in running] == [0, 1]
     assert not running[0].cancel()
     assert not (tmp_path / "started-2").exists()
+
+
+@pytest.mark.alone(reason="the loop races with the engines")
+def test_a_loop_of_cancels_overtakes_short_tasks(executor: ViewExecutor) -> None:
+    futures = [executor.submit(time.sleep, 0.02) for _ in range(1000)]
+    futures[10].result(TIMEOUT_S)
+    waiting = [future for future in futures if not future.done()]
+    assert sum(future.cancel() for future in waiting) >= 0.5 * len(waiting)
+    executor.shutdown()
 
 
 def test_a_task_that_was_aborted_is_a_cancelled_future(

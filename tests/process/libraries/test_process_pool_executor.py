@@ -4,9 +4,11 @@ import concurrent.futures
 import gc
 import inspect
 import os
+import pickle
 import subprocess
 import sys
 import time
+from concurrent.futures.process import BrokenProcessPool
 
 import numpy as np
 import psutil
@@ -51,6 +53,18 @@ def test_results_outlast_the_workers():
     executor.shutdown()
 
 
+def test_a_crash_is_a_broken_pool_and_an_engine_error():
+    with ProcessPoolExecutor(1) as executor:
+        error = executor.submit(os._exit, 1).exception(TIMEOUT_S)
+        with pytest.raises(EngineError) as raised:
+            list(executor.map(os._exit, [1]))
+        assert executor.submit(abs, -1).result(TIMEOUT_S) == 1
+    for each in (error, raised.value, pickle.loads(pickle.dumps(error))):
+        assert isinstance(each, BrokenProcessPool)
+        assert isinstance(each, EngineError)
+        assert "is gone" in str(each)
+
+
 def test_a_dropped_executor_finishes_its_tasks_and_ends():
     executor = ProcessPoolExecutor(1)
     jobs, future = executor._pool._jobs, executor.submit(os.getpid)
@@ -66,19 +80,20 @@ def test_terminating_fails_unfinished_futures():
     executor = ProcessPoolExecutor(1)
     future = executor.submit(time.sleep, 600)
     executor.terminate_workers()
-    assert isinstance(future.exception(TIMEOUT_S), concurrent.futures.BrokenExecutor)
+    assert isinstance(future.exception(TIMEOUT_S), BrokenProcessPool)
 
 
 def test_a_script_waits_for_its_tasks_and_callbacks_when_it_exits(tmp_path):
     script = tmp_path / "script.py"
     script.write_text("""
-import time, warnings, parallelz
+import os, time, warnings, parallelz
 warnings.filterwarnings("ignore", "the workers of this pool are no forks")
 executor = parallelz.ProcessPoolExecutor(1)
 future = executor.submit(lambda: time.sleep(0.3) or "done")
 future.add_done_callback(lambda future: print(future.result()))
+executor.submit(os._exit, 1).add_done_callback(lambda k: print(type(k.exception()).__name__))
 """)
     ran = subprocess.run(
         [sys.executable, script], capture_output=True, text=True, timeout=TIMEOUT_S, check=True
     )
-    assert (ran.stdout, ran.stderr) == ("done\n", "")
+    assert (ran.stdout, ran.stderr) == ("done\nEngineError\n", "")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
@@ -34,9 +35,10 @@ from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import ask_state
-from parallelz.errors import ClientClosed, ClusterError
+from parallelz.errors import ClientClosed, ClusterError, EngineError
 from parallelz.ids import EngineId, TaskId
 from parallelz.options.values import integer_of
+from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.serialize.payload import PLAIN, Call
@@ -91,7 +93,7 @@ class TaskFuture(Future[T]):
     def cancel(self) -> bool:
         """Abort the task if it has not started; return whether it will not run."""
         if not self.done():
-            self._executor.give_up([self])
+            self._executor._cancel(self)
         return self.cancelled()
 
     def running(self) -> bool:
@@ -112,7 +114,7 @@ class TaskFuture(Future[T]):
         concurrent.futures.CancelledError
             The task was cancelled or aborted.
         EngineError
-            The engine died.
+            The engine died. The error is also a ``BrokenProcessPool``.
         concurrent.futures.BrokenExecutor
             The client was closed, or the controller ended, before the result arrived.
         """
@@ -211,6 +213,8 @@ class TaskFuture(Future[T]):
             self.set_running_or_notify_cancel()
 
     def _settle(self, outcome: object) -> None:
+        if isinstance(outcome, Failed):
+            outcome = Failed(_as_broken_pool(outcome.error))
         if not self._take():
             return
         if isinstance(outcome, Failed):
@@ -226,6 +230,20 @@ class TaskFuture(Future[T]):
                 self._executor.unread.add(self._submission)
         self._executor.forget(self)
         return is_first
+
+
+def _as_broken_pool(error: Exception) -> Exception:
+    """Make the error of a crash a `BrokenProcessPool`, too; return any error."""
+    if isinstance(error, EngineError | BrokenExecutor):
+        # While Python exits, it refuses the first import of that class. Then nobody catches it.
+        with contextlib.suppress(RuntimeError):
+            from parallelz.client.executors.crashes import SUBCLASSES
+
+            if (kind := SUBCLASSES.get(type(error))) is not None:
+                broken = kind(*error.args)
+                vars(broken).update(vars(error))  # its notes
+                return broken
+    return error
 
 
 @never_sent
@@ -276,6 +294,7 @@ class ViewExecutor(Executor, Generic[V]):
         self._submit = submit
         self._streams = streams
         self._may_group = may_group
+        self._hurries_until_s = 0.0  # see `_cancel`
         self._maps = ExecutorMaps(connection, self.unread, self.lock)
         # Futures without a result, by task id. One that has its result is removed, so that the
         # result can be freed as soon as the user drops the future.
@@ -322,7 +341,7 @@ class ViewExecutor(Executor, Generic[V]):
         try:
             return self._submit(fn, *map(wanting_writable, calls))
         except ClientClosed as error:
-            raise BrokenExecutor(str(error)) from error
+            raise _as_broken_pool(BrokenExecutor(str(error))) from error
 
     def _answered(self, task_id: TaskId, _: int) -> None:
         """Hand the result to the callback thread, because this thread may be the driver."""
@@ -438,6 +457,26 @@ class ViewExecutor(Executor, Generic[V]):
     def _cancel_all(self) -> None:
         self.cancel_soon(list(self._pending.values()))
         cancel_soon(self.connection, self._maps.places())
+
+    def _cancel(self, future: TaskFuture[Any]) -> None:
+        """Abort a task that has not started, so quickly that a loop overtakes the engines.
+
+        Engines report short tasks late, and start more while we wait. So after one wait in
+        vain, tasks that are on an engine count as running for a moment.
+        """
+        is_hurried = time.monotonic() < self._hurries_until_s
+        if not is_hurried and future.running():
+            return
+        if not (is_hurried and self._is_placed(future)):
+            self.give_up([future])
+        if not future.cancelled():
+            self._hurries_until_s = time.monotonic() + CANCEL_WAIT_S
+
+    def _is_placed(self, future: TaskFuture[Any]) -> bool:
+        with contextlib.suppress(ClientClosed, ClusterError):
+            [story] = ask_state(self.connection, list[list[StoryLine]], "story", future.msg_ids)
+            return bool(story) and story[-1].engine_id is not None
+        return False
 
     def give_up(self, futures: list[TaskFuture[Any]]) -> None:
         """Abort those of the tasks that have not started."""
@@ -623,7 +662,7 @@ class ExecutorMaps:
         try:
             has_ended = self._connection.wait(partial(submission.has_ended, index), left_s)
         except (ClientClosed, ClusterError) as error:
-            raise BrokenExecutor(str(error)) from error
+            raise _as_broken_pool(BrokenExecutor(str(error))) from error
         if not has_ended:
             raise TimeoutError("the task has not ended in time; it continues")
 
@@ -643,5 +682,6 @@ def _take(group: Group, index: int, show: Show) -> tuple[list[Any], int]:
         return values, len(values)
     items = group.items(index, show)
     if isinstance(items, Failed):
-        raise CancelledError if was_aborted((group.submission, index)) else items.error
+        is_aborted = was_aborted((group.submission, index))
+        raise CancelledError if is_aborted else _as_broken_pool(items.error)
     return cast("list[Any]", with_writable_arrays(items)), 1
