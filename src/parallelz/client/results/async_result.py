@@ -556,11 +556,7 @@ class AsyncResult(Future[R]):
         if value is _UNREAD:
             if not self._is_single and (found := self._sliced.around(number)) is not None:
                 return found[1][number - found[0]]
-            ledger = self._connection.ledger
-            if self._submission is not None:
-                value = outcome_of(ledger, self._submission, number, self._name)
-            else:
-                value = outcome_of(ledger, *self._places[number])
+            value = self._unpickled(number)
             if type(value) is Failed and (items := self._failed_items(number)) is not None:
                 value.items = items
                 submission, index = self._places[number]
@@ -568,6 +564,12 @@ class AsyncResult(Future[R]):
                     value.error.add_note(note)
             value = self._values.setdefault(number, value)
         return value
+
+    def _unpickled(self, number: int) -> object:
+        ledger = self._connection.ledger
+        if self._submission is not None:
+            return outcome_of(ledger, self._submission, number, self._name)
+        return outcome_of(ledger, *self._places[number])
 
     @property
     def _sliced(self) -> SliceValues:

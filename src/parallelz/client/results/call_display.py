@@ -20,6 +20,7 @@ from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.task_group import TaskRef, deadline_of, time_left
 from parallelz.client.wire.connection import Connection, Request
+from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.errors import RemoteError
 from parallelz.ids import TaskId
@@ -86,6 +87,8 @@ class News:
         The number and the answer of the task whose failure has arrived first.
     is_failure_shown
         Whether the user needs no word of that failure.
+    large
+        The numbers of the tasks whose results have arrived with buffers.
     """
 
     def __init__(self, tasks: Tasks, *, is_only_copy: bool = False) -> None:
@@ -94,6 +97,7 @@ class News:
         self.states: Counter[str] = Counter()
         self.first_failure: tuple[int, Answer] | None = None
         self.is_failure_shown = False
+        self.large: list[int] = []
         self._picked = tasks._places if tasks._submission is None else None
         self._read_counts = dict.fromkeys(tasks._submissions(), 0)  # of their notable answers
 
@@ -121,6 +125,8 @@ class News:
             self.states[FAILED] += answer.outputs.failed_count
         if self.first_failure is None and is_failure(answer.status):
             self.first_failure = number, answer
+        if answer.status == "ok" and type(answer.buffers) is not HeldResult and answer.buffers:
+            self.large.append(number)
 
     def _number_of(self, place: TaskRef) -> int | None:
         """Return the number of a task in the result; None if it belongs to another."""
@@ -141,6 +147,8 @@ class CallDisplay:
     at_failure
         Called with the number of the first task that fails while others are unfinished.
         None: say so in a line.
+    at_large_result
+        Called during a wait with each new number in `News.large`.
     """
 
     def __init__(
@@ -151,10 +159,11 @@ class CallDisplay:
         has_bar: bool = False,
         period_s: float = PERIOD_S,
         at_failure: Callable[[int], object] | None = None,
+        at_large_result: Callable[[int], object] | None = None,
     ) -> None:
         self._tasks, self._news, self._period_s = tasks, news, period_s
         self._connection = tasks._connection
-        self._at_failure = at_failure
+        self._at_failure, self._at_large_result = at_failure, at_large_result
         self._lines = live_lines()
         self._began_s = time.monotonic()
         self._due_s = self._began_s + period_s
@@ -210,6 +219,8 @@ class CallDisplay:
         if news.first_failure is not None and not news.is_failure_shown:
             self._take_failure(*news.first_failure)
         self._due_s = time.monotonic() + self._period_s
+        while self._at_large_result is not None and news.large:
+            self._at_large_result(news.large.pop())
 
     def _take_failure(self, number: int, answer: Answer) -> None:
         if self._at_failure is not None:

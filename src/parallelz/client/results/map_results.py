@@ -47,6 +47,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, TaskAborted, failure_count
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.inputs import How
+from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
 SPLIT_COUNT_MAX = 256  # tasks of a map that are passed on one by one, whatever their results
@@ -233,14 +234,28 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return self._get_or_cancel(display=display)
 
     def _get_as_loop(self, *, has_bar: bool) -> ResultValue:
-        """Do the same, but show all output as it is, and raise the first error at once."""
-        self._sliced.is_only_reader = True
+        """Do the same, but show all output as it is, and raise the first error at once.
+
+        Arrays are writable. Each is copied when it arrives, and its original is freed.
+        """
+        self._sliced.is_only_reader = self._sliced.is_for_loop = True
         news = News(self, is_only_copy=True)
         news.is_failure_shown = self._returns_exceptions and not has_bar
         stop = None if self._returns_exceptions else self._raise_alone
-        display = CallDisplay(self, news, has_bar=has_bar, at_failure=stop)
+        display = CallDisplay(
+            self, news, has_bar=has_bar, at_failure=stop, at_large_result=self._value
+        )
         self._raises_alone = True
         return self._get_or_cancel(display=display)
+
+    def _unpickled(self, number: int) -> object:
+        value = super()._unpickled(number)
+        if self._sliced.is_for_loop and type(value) is not Failed:
+            value = with_writable_arrays(value)
+            submission, index = self._places[number]
+            self._sliced.note_freed(buffer_bytes((submission, index)))
+            submission.drop([index])
+        return value
 
     def _raise_alone(self, number: int) -> None:
         failure = self._value(number)

@@ -7,7 +7,12 @@ from functools import partial
 
 from parallelz.client.results.outcomes import Failed, values_of
 from parallelz.client.wire.pending.submission import SliceAnswer, Submission
+from parallelz.protocol.slices import Pickles, sizes_of
+from parallelz.serialize.writable_arrays import with_writable_arrays
+from parallelz.system.calls import find_malloc_trim
 from parallelz.system.memory.gc_pause import collection_paused
+
+TRIM_BYTES = 64 * 1024 * 1024
 
 
 class SliceValues:
@@ -22,13 +27,16 @@ class SliceValues:
     ----------
     is_only_reader
         Whether large results need not stay pickled, too, which would double their memory.
+    is_for_loop
+        Whether arrays become writable, and no result stays pickled.
     """
 
     def __init__(self, submission: Submission | None) -> None:
         self._submission = submission
         self._answers = None if submission is None else submission.several
         self._values: dict[int, list[object]] = {}  # by `SliceAnswer.first`
-        self.is_only_reader = False
+        self.is_only_reader = self.is_for_loop = False
+        self._freed_bytes = 0
 
     @property
     def has_loaded(self) -> bool:
@@ -43,10 +51,27 @@ class SliceValues:
         values = self._values.get(answer.first)
         if values is None:
             values = self._values.setdefault(answer.first, values_of(answer))
-            if values and self.is_only_reader and type(answer.items) is list:
-                assert self._submission is not None
+            assert self._submission is not None
+            items = answer.items
+            if values and self.is_for_loop and isinstance(items, list | Pickles):
+                with_writable_arrays(values)
+                self._submission.drop_slice(answer)
+                self.note_freed(
+                    items.nbytes if type(items) is Pickles else sum(sizes_of(items))
+                )
+            elif values and self.is_only_reader and type(items) is list:
                 self._submission.free(range(answer.first, answer.end), is_read=True)
         return (answer.first, values) if values else None
+
+    def note_freed(self, nbytes: int) -> None:
+        """Return the memory of dropped pickles to the system, once it is much.
+
+        The C library keeps it for the thread that received them, so values cannot reuse it.
+        """
+        self._freed_bytes += nbytes
+        if self._freed_bytes >= TRIM_BYTES:
+            self._freed_bytes = 0
+            find_malloc_trim()(0)
 
     def starting_at(self, index: int) -> list[object] | None:
         """Return the values of the slice that begins with this task, if there is one."""

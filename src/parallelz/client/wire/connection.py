@@ -300,7 +300,10 @@ class Connection:
             if not self.end:
                 is_early = bool(self.ledger.awaited)
                 self.end = f"{end} before all results had arrived" if is_early else end
-            self._finalizer()
+            if self._finalizer.alive:
+                self._finalizer()
+                with self._registration:  # another thread may still be submitting
+                    self.definitions.close()
 
     @property
     def is_closed(self) -> bool:

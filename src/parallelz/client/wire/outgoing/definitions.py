@@ -137,6 +137,7 @@ class Definitions:
         self.initializers = Initializers(owner)
         self.versions = PackageVersions()
         self.heritage: Heritage | None = None
+        self._owner = owner
         self._cache = DefinitionCache(self.values.of_global, owner)
         self.variables = self._cache.variables
         # Reentrant, because pickling runs the user's code, which may submit tasks.
@@ -148,6 +149,13 @@ class Definitions:
         self._slow_checks: dict[Digest, _SlowChecks] = {}
         self.kept: dict[Digest, tuple[Definition]] = {}
         self.latest: tuple[Definition] | None = None
+
+    def close(self) -> None:
+        """Drop the user's functions and data, which reference cycles would keep for long."""
+        self._cache = DefinitionCache(self.values.of_global, self._owner)
+        self.variables = self._cache.variables
+        self._with_classes = LRU(DEFINITIONS_MAX)
+        self.anew(())
 
     def of(self, function: Function) -> Definition:
         """Return the definition of a function in its current state, with the initializers."""

@@ -368,7 +368,20 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         holds, several = self.holds, self.several
         if holds is None or several is None or holds.get(None, [] if is_read else None) != []:
             return
-        for index in itertools.filterfalse(holds.get, indices):
+        self.drop(itertools.filterfalse(holds.get, indices))
+
+    def drop_slice(self, answer: SliceAnswer) -> None:
+        """Drop all results of a slice, also small ones."""
+        assert self.several is not None
+        count = answer.end - answer.first
+        emptied = msgspec.structs.replace(answer, items=[FREED] * count)
+        self.several[answer.first : answer.end] = [emptied] * count
+
+    def drop(self, indices: Iterable[int]) -> None:
+        """Drop the large ones of these results of a map, which nobody will read again."""
+        if (several := self.several) is None:
+            return
+        for index in indices:
             answer = several[index]
             if isinstance(answer, SliceAnswer):
                 items, place = answer.items, index - answer.first
