@@ -286,6 +286,26 @@ def test_seeded_actors_draw_the_same_numbers_on_any_engines(lv, script):
     assert len(set(itertools.chain(*numbers))) == 14
 
 
+def test_actors_that_are_seeded_in_a_loop_get_a_warning(lv, script):
+    def new(seed):
+        return lv.with_flags(seed=seed).actor(script["Tally"])
+
+    with pytest.warns(parallelz.CorrectnessWarning, match=r"with_flags\(seed=1\)"):
+        tallies = [new(1) for _ in range(3)]
+    tallies = [new(2), new(2)]
+    with pytest.warns(parallelz.CorrectnessWarning, match="same random numbers"):
+        assert tallies[0].draw().get() == tallies[1].draw().get()
+
+
+@pytest.mark.filterwarnings("error::parallelz.CorrectnessWarning")
+def test_seeded_actors_that_replace_others_get_no_warning(lv, script):
+    for _ in range(3):
+        tallies = [lv.with_flags(seed=seed).actor(script["Tally"]) for seed in (1, 2)]
+        assert tallies[0].draw().get() != tallies[1].draw().get()
+        numbers = lv.with_flags(seed=1).stream(itertools.count)
+        assert next(numbers) == 0
+
+
 def test_the_cells_of_a_notebook_can_run_again(lv, tmp_path):
     with running_shell() as shell:
         shell.user_ns.update(lv=lv, folder=tmp_path)
@@ -349,7 +369,8 @@ def test_streams_run_side_by_side_and_feed_maps(lv):
     assert lv.map_sync(abs, lv.stream(range, -3, 0)) == [3, 2, 1]
     assert list(lv.stream(list, [None, (), StopIteration])) == [None, (), StopIteration]
     seeded = [lv.with_flags(seed=1).stream(lambda: iter(random.random, 0)) for _ in range(2)]
-    assert next(seeded[0]) == next(seeded[1]) != next(seeded[1])
+    with pytest.warns(parallelz.CorrectnessWarning, match="same random numbers"):
+        assert next(seeded[0]) == next(seeded[1]) != next(seeded[1])
 
 
 @pytest.mark.parametrize(

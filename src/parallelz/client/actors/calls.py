@@ -25,7 +25,7 @@ from parallelz.serialize.payload import ACTOR
 from parallelz.serialize.writable_arrays import wanting_writable
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python.lending import lenders
-from parallelz.warning_categories import DataLossWarning
+from parallelz.warning_categories import CorrectnessWarning, DataLossWarning
 
 __tracebackhide__ = is_parallelz_error
 
@@ -86,6 +86,10 @@ class Caller:
         The call of the factory. None: another client has made it.
     closing
         The call that closes the actor. None: this client has not made it.
+    random_key
+        Its name, its seed and the index of its stream. None: it has no seed or no handle.
+    twins
+        Earlier actors with that key, until its first call.
     """
 
     def __init__(
@@ -100,6 +104,8 @@ class Caller:
         self.factory = factory
         self.creation: CallResult | None = None
         self.closing: CallResult | None = None
+        self.random_key: tuple[str, object, int] | None = None
+        self.twins: list[Caller] = []
         self._options = options
         self._engine_ids = [address.engine_id]  # its submissions have this very list
         self._shipped: Definition | None = None  # the factory, as of the latest call
@@ -123,10 +129,24 @@ class Caller:
     ) -> CallResult:
         """Call a method by its name, or a function with the object."""
         self.check_open()
+        if self.twins and not self._is_stream:  # whose first calls precede its assignment
+            self.warn_of_twins()
         self._ship()
         method = operation if isinstance(operation, str) else name_of(operation)
         name = f"{self.address.name}.{'__next__' if operation is NEXT else method}"
         return self._submit(name, (operation, *args), kwargs, self._options)
+
+    def warn_of_twins(self) -> None:
+        """Warn once if an open actor draws the same random numbers."""
+        twins, self.twins = self.twins, []
+        if self.random_key and any(k.random_key and k.closing is None for k in twins):
+            name, seed, _ = self.random_key
+            warn_user(
+                f"several actors or streams of {name} draw the same random numbers, because"
+                f" each with_flags(seed={seed}) starts counting again. Write seeded ="
+                f" view.with_flags(seed={seed}) once, and create all of them from that view",
+                CorrectnessWarning,
+            )
 
     def check_open(self) -> None:
         """Raise RuntimeError if this client has closed the actor."""
@@ -190,6 +210,7 @@ class Caller:
         `is_dropped`: the caller is a destructor, in which pickling could deadlock.
         """
         if self.closing is None:
+            self.twins = []
             if not is_dropped:
                 with contextlib.suppress(SerializationError):  # then the last factory will do
                     self._ship()

@@ -82,6 +82,16 @@ def _create(
         own.connection, address, factory, None if options == TaskOptions() else options
     )
     seed, index = (None, 0) if streams is None else (streams.seed, next(streams.calls))
+    if seed is not None:
+        caller.random_key = key = address.name, seed, index
+        others = [*own.callers.values()]
+        caller.twins = [k for k in others if k.random_key == key and k.closing is None]
+        # The new actor may replace a single twin, as in a cell that runs again. Its first
+        # call shows that.
+        if len(caller.twins) > 1:
+            for each in caller.twins:
+                each.twins = []
+            caller.warn_of_twins()
     caller.create(Create(address.name, is_stream, seed, index), *arguments)
     own.add(caller)
     return caller

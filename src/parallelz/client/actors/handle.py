@@ -37,6 +37,8 @@ class Actor:
         if caller is not None:
             finalizer = weakref.finalize(self, lifetime.drop, caller)
             finalizer.atexit = False
+            # A pickled actor stays open without this handle, and is then no twin of new ones.
+            weakref.finalize(self, setattr, caller, "random_key", None)
         object.__setattr__(self, "_address", address)
         object.__setattr__(self, "_factory", factory)
         object.__setattr__(self, "_caller", caller)
@@ -91,6 +93,7 @@ class Actor:
         if self._finalizer is not None:
             self._finalizer.detach()  # nobody can tell when the last copy is dropped
         if self._caller is not None and self._caller.creation is not None:
+            self._caller.warn_of_twins()
             self._caller.creation.wait()  # or the call of a task could overtake it
         return (Actor, (self._address, self._factory))
 

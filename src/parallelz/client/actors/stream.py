@@ -51,6 +51,7 @@ class Stream:
         self._ahead[0].wait()  # first, so that Ctrl-C loses no value
         if self._caller.closing is None:
             self._ahead.append(self._caller.call(NEXT, (), {}))
+        self._caller.warn_of_twins()
         try:
             values = self._ahead.popleft().get_or_cancel()
         except BaseException:
