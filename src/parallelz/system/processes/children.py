@@ -57,7 +57,18 @@ def start(
         Are added to its environment.
     files
         Descriptors that it inherits; tell it their `number_for_child`.
+
+    Raises
+    ------
+    FileNotFoundError
+        Also if the program is this Python, but that is a frozen application.
     """
+    if getattr(sys, "frozen", False) and command[0] == sys.executable:
+        raise FileNotFoundError(  # each copy would run the script, and start further copies
+            "this program is frozen, as by PyInstaller, so it has no Python for new processes."
+            " Run it with an installed Python. Only parallelz.map, Pool and ProcessPoolExecutor"
+            " work when frozen, and only on Linux, if their workers are forks"
+        )
     env = {**os.environ, **(variables or {})}
     options: dict[str, Any] = {"stdin": stdin, "stdout": stdout, "stderr": stderr, "env": env}
     if sys.platform == "win32":
