@@ -71,7 +71,7 @@ def test_the_lists_of_markers_name_tests_that_exist() -> None:
     """Otherwise a renamed test would silently leave plain `pytest`, or enter it."""
 
     def exists(entry: str) -> bool:
-        file, *names = entry.split("::")
+        file, *names = entry.partition("[")[0].split("::")
         # Only the outermost name, because a class may inherit its tests.
         pattern = rf"^(class|def|async def) {names[0]}\b" if names else ""
         path = ROOT / file

@@ -27,7 +27,7 @@ NOT_SENT = Error("pickle|be sent|not sent|only in forks")
 OWN_COPY = Warns("returns nothing, and changes 'found'")
 DAMAGE = Warns("or damaged")
 NO_ARCHIVES = Error("cannot write to a compressed file or an archive")
-CONNECT = Error("connect inside the function")
+CONNECT = Error("(?s)BrokenPipeError.*connect inside the function")
 
 READING = {
     "binary_file": Row(
@@ -70,6 +70,33 @@ READING = {
         result = each(lambda name: rows[name].sum(), rows.files)
         """,
         spawn=NOT_SENT,
+    ),
+    "members_of_archives": Row(
+        """
+        import tarfile, zipfile
+        with zipfile.ZipFile("a.zip", "w") as zipped, tarfile.open("a.tgz", "w:gz") as tarred:
+            for name in "abcdefgh":
+                Path(name).write_text(name * 50_000)
+                zipped.write(name)
+                tarred.add(name)
+        zipped, tarred = zipfile.ZipFile("a.zip"), tarfile.open("a.tgz")
+        result = each(lambda member: sum(zipped.read(member)), zipped.infolist())
+        result += each(lambda k: sum(tarred.extractfile(k).read()), tarred.getmembers())
+        """,
+        spawn=NOT_SENT,
+    ),
+    "netcdf_read_and_save_later": Row(
+        """
+        import netCDF4
+        with netCDF4.Dataset("rain.nc", "w") as data:
+            data.createDimension("day", 6)
+            data.createVariable("rain", float, "day")[:] = range(6)
+            twice = data.createVariable("twice", float, "day")
+            twice[:] = each(lambda day: 2 * float(data["rain"][day]), range(6))
+        result = netCDF4.Dataset("rain.nc")["twice"][:]
+        """,
+        spawn=NOT_SENT,
+        needs="netCDF4",
     ),
     "next_line": Row(
         """
@@ -127,9 +154,10 @@ READING = {
 WRITING = {
     "csv_rows": Row(
         """
-        import csv
+        import csv, gc
         with open("table.csv", "w", newline="", encoding="utf-8-sig") as table:
             writer = csv.writer(table)
+            gc.freeze()
             each(lambda k: writer.writerow([k, k * k]), range(3000))
             writer.writerow(["second", "part"])
             each(lambda k: print(k, file=table, flush=True), range(10))
@@ -151,6 +179,27 @@ WRITING = {
             result = sorted(genes.read().split(">"))
         """,
         spawn=DAMAGE,
+    ),
+    "lines_of_a_busy_thread": Row(
+        """
+        import threading
+
+        def monitor():
+            for count in range(100_000):
+                log.write(f"monitor {count}\\n")
+                count % 3 or log.flush()
+
+        with open("log", "w") as log:
+            import parallelz.pool.one_call  # so that the thread outlasts the start
+            (thread := threading.Thread(target=monitor)).start()
+            IS_LOOP and thread.join()  # text files are not safe for two threads
+            try:
+                each(lambda k: log.write(f"task {k}\\n"), range(100))
+            finally:
+                thread.join()
+        result = sorted(Path("log").read_text().splitlines())
+        """,
+        spawn=NOT_SENT,
     ),
     "log_of_programs": Row(
         """
@@ -228,11 +277,11 @@ WRITING = {
         import h5py
         rows = h5py.File("run.h5", "w").create_dataset("rows", (4, 3), float, chunks=(4, 3))
 
-        def save(number):
-            rows[number] = number
+        def save(out, number):
+            out[number] = number
             return number
 
-        result = each(save, range(4))
+        result = each(lambda number: save(rows, number), range(4))
         """,
         forks=DAMAGE,
         spawn=NOT_SENT,
@@ -247,6 +296,19 @@ WRITING = {
         forks=DAMAGE,
         spawn=NOT_SENT,
         needs="h5py",
+    ),
+    "shelf": Row(
+        """
+        import dbm.dumb, shelve
+
+        def save(name):
+            shelf[name] = 1
+
+        with shelve.Shelf(dbm.dumb.open("fits")) as shelf:
+            result = each(save, "a")
+        """,
+        forks=DAMAGE,
+        spawn=DAMAGE,
     ),
     "pdf_pages": Row(
         """
@@ -337,6 +399,20 @@ CONNECTIONS = {
         """,
         forks=CONNECT,
         spawn=NOT_SENT,
+    ),
+    "socket_with_a_caught_error": Row(
+        ECHO
+        + """
+        def ask_or_skip(number):
+            try:
+                return ask(number)
+            except Exception:
+                return -1
+
+        result = each(ask_or_skip, range(20))
+        """,
+        forks=Warns("the connection 'line' will fail"),
+        spawn=Warns("workers lack the variable 'line'"),
     ),
     "socket_under_a_lock": Row(
         ECHO
@@ -469,7 +545,7 @@ EFFECTS = {
         listener = handlers.QueueListener(records, logging.FileHandler("queued.log"))
         listener.start()
         rotating = handlers.RotatingFileHandler("rotated.log", maxBytes=100, backupCount=99)
-        plain = logging.FileHandler("plain.log")
+        plain = logging.FileHandler("plain.log", "w", delay=True)
         logging.basicConfig(handlers=[handlers.QueueHandler(records), rotating, plain])
         each(lambda k: logging.getLogger("fits").warning("star %d", k), range(30))
         listener.stop()
@@ -502,6 +578,20 @@ EFFECTS = {
         """,
         forks=OWN_COPY,
         spawn=OWN_COPY,
+    ),
+    "filled_attribute": Row(
+        """
+        class Survey:
+            def fit(self, star):
+                self.found[star] = star**2
+                print(self.found[star])
+
+        survey = Survey()
+        survey.found = {}
+        result = each(survey.fit, range(4))
+        """,
+        forks=Warns("changes 'self.found'"),
+        spawn=Warns("changes 'self.found'"),
     ),
     "sum_in_a_global": Row(
         """

@@ -37,7 +37,7 @@ def has_no_quick_test(path: Path) -> bool:
 def add_markers(test: pytest.Item) -> None:
     """Mark a test as `slow` if it is listed, and as `quick` if plain `pytest` runs it."""
     function = test.nodeid.partition("[")[0]
-    names = {function, function.partition("::")[0]}
+    names = {test.nodeid, function, function.partition("::")[0]}
     if names & SLOW:
         test.add_marker("slow")
     markers = {marker.name for marker in test.iter_markers()}

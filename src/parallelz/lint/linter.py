@@ -12,7 +12,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 from parallelz.ids import Digest
-from parallelz.lint import copied_rng, lost_writes
+from parallelz.lint import copied_rng, program_objects
 from parallelz.lint.failsafe import findings_of
 from parallelz.lint.module_values import ModuleVariables, Watch, values_read_by
 from parallelz.lint.name_conflicts import NameConflicts
@@ -29,7 +29,7 @@ from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.output.warn_user import warn_user
-from parallelz.system.unsharing.files import OpenFiles
+from parallelz.system.unsharing.resources import ProgramResources
 from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
@@ -43,9 +43,16 @@ LOOKS_PER_S = 100
 
 
 class Linter:
-    """Checks what one client sends, given the names that it has set on engines."""
+    """Checks what one client sends, given the names that it has set on engines.
+
+    Attributes
+    ----------
+    is_for_one_call
+        Whether the engines are those of `parallelz.map`, and so have no variables of their own.
+    """
 
     def __init__(self, names: EngineNames) -> None:
+        self.is_for_one_call = False
         self._conflicts = NameConflicts(names)
         self._generators = SentGenerators()
         self._modules = ModuleVariables()
@@ -65,6 +72,8 @@ class Linter:
         for each in functions.values():
             _warn(findings_of(copied_rng.check_pickled, each))
             _warn(findings_of(self._conflicts.check_pickled, each))
+        if self.is_for_one_call:
+            _warn(findings_of(program_objects.check_unpicklable, [*functions.values()]))
         return pickled
 
     def check_function(self, function: Callable[..., object], definition: Definition) -> None:
@@ -140,15 +149,18 @@ class Linter:
                 warn(CorrectnessWarning(text))
 
 
-def check_open_files(function: object, files: OpenFiles | None) -> None:
+def check_open_files(function: object, resources: ProgramResources | None) -> None:
     """Check how the function of a map uses open files; None: its workers inherit none."""
-    _warn(dict.fromkeys(findings_of(lost_writes.check_files, function, files)))
+    files = resources.files if resources else None
+    _warn(dict.fromkeys(findings_of(program_objects.check_files, function, files)))
+    if resources and (lost := {each.fd for each in resources.connections}):
+        _warn(findings_of(program_objects.check_connections, function, lost))
 
 
 def check_results(function: object, results: Iterable[object]) -> None:
     """Check whether the function of a map has left its results in the workers' variables."""
     if all(each is None for each in results):
-        _warn(findings_of(lost_writes.check_filled, function))
+        _warn(findings_of(program_objects.check_filled, function))
 
 
 def watching_variables(sequence: Iterable[object], function: object) -> Iterable[object]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import logging
 import os
@@ -163,6 +164,8 @@ class Forks:
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
         may_overlap = not is_for_one_call or any(map(_brings_members, roots))
+        if is_for_one_call:
+            gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
         heritable, objects = scan_program(resources.kinds() if is_for_one_call else frozenset())
         self.heritage = Heritage(
             roots, heritable, is_for_one_call=is_for_one_call, may_overlap=may_overlap

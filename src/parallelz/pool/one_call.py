@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import gc
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Literal, SupportsIndex, TypeVar, overload
 
@@ -30,7 +31,6 @@ from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.payload import PLAIN
-from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.machine.cores import cores
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
@@ -166,12 +166,15 @@ def map(  # type: ignore[misc]
                 chunksize=chunksize,
                 return_exceptions=return_exceptions,
             )
-            values: Any = with_writable_arrays(result._get_as_loop(has_bar=progress))
+            values: Any = result._get_as_loop(has_bar=progress)
         except ParallelzError as error:
             add_item_note(error, items)  # a worker that has died cannot describe its item
             raise
         pool.finish()
     check_results(f, values)
+    if flags.get("cache"):  # its keys hold the function and the items in reference cycles
+        del result
+        gc.collect()
     return list(values)
 
 
@@ -195,6 +198,7 @@ class _OneCallPool(Pool):
         self._forks: Forks | None = None
         super().__init__(n, context=context, cluster_options=options)
         self.heritage = self._connection.definitions.heritage
+        self._connection.linter.is_for_one_call = True
         step = named_definition("parallelz.serialize.writable_arrays", "want_for_all_calls")
         add_step(self._connection, step, (PLAIN, (), {}), [])
 
@@ -206,7 +210,7 @@ class _OneCallPool(Pool):
             return None
         self._forks = forks = Forks(cluster, self._roots, is_for_one_call=True, context=context)
         assert forks.resources is not None
-        check_open_files(self._roots[0], forks.resources.files)
+        check_open_files(self._roots[0], forks.resources)
         return forks.heritage
 
     def finish(self) -> None:

@@ -103,3 +103,5 @@ def finish_worker(*, is_of_map: bool = False) -> None:
         internals.run_exit_handlers()
     if is_of_map:
         flush_new_files(_warn)
+    if (opened := resources()) is not None:
+        opened.files.end_worker(_warn)

@@ -125,7 +125,7 @@ class LocalProcess(Launcher):
             try:
                 self._open(command, pass_fds)
             except OSError as error:
-                raise ClusterError(f"cannot start {self._name}: {error}") from error
+                raise ClusterError(f"cannot start {self._name}: {error}") from None
             self._watch()
 
         signal_delay.call_whole(spawn)

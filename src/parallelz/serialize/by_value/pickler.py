@@ -117,6 +117,7 @@ class PickledFunction(NamedTuple):
     function: FunctionType
     names: Sequence[str]  # of the globals that it reads
     copied: Sequence[str]  # those whose values the receiver does not import
+    unpicklable: Sequence[str] = ()  # those that the receiver lacks for that reason
 
 
 pickled_functions: ContextVar[dict[FunctionType, PickledFunction] | None] = ContextVar(
@@ -234,7 +235,8 @@ def _reduce_function(
         share.note(function)
     if log is not None:
         copied = [name for name, sent in injected.items() if type(sent) is not StandIn]
-        log.setdefault(function, PickledFunction(function, names, copied))
+        unpicklable = [name for name, reason in withheld.items() if reason]
+        log.setdefault(function, PickledFunction(function, names, copied, unpicklable))
     if found:
         return found.reduced(Globals(injected, withheld))
     state = FunctionState(

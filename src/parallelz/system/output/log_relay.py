@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from parallelz.system.python import internals
+from parallelz.system.python.named_classes import instances
 
 Record = dict[str, Any]
 """The attributes of a `logging.LogRecord`, as text and numbers."""
@@ -37,7 +38,6 @@ _numbers = itertools.count()
 
 _PLAIN = (str, float, bool, type(None))
 _FORWARDERS = {"QueueHandler", "SocketHandler"}  # with these, tasks relay their own records
-_STATEFUL = {"BaseRotatingHandler", "BufferingHandler", "SocketHandler", "SysLogHandler"}
 
 
 def _loggers() -> dict[str, logging.Logger]:
@@ -128,17 +128,27 @@ def relay_from_fork(sink: Callable[[Record], object]) -> None:
         except Exception:  # noqa: BLE001 - as in all handlers
             handler.handleError(record)
 
-    for logger in _loggers().values():
-        for handler in filter(_needs_program, logger.handlers):
-            vars(handler)["emit"] = functools.partial(emit, handler)
+    handlers = [each for logger in _loggers().values() for each in logger.handlers]
+    for each in filter(_needs_program, handlers):
+        vars(each)["emit"] = functools.partial(emit, each)
+    # The others write by themselves, so that a crash costs no record.
+    for rotating in instances(handlers, "logging.handlers.BaseRotatingHandler"):
+        rotating.shouldRollover = lambda _: False  # workers would delete each other's files
+    for connected in instances(handlers, "logging.handlers.SocketHandler"):
+        connected.sock = None  # it connects again
+    for connected in instances(handlers, "logging.handlers.SysLogHandler"):
+        connected.socket = None
 
 
 def _needs_program(handler: logging.Handler) -> bool:
-    """Return whether a handler needs the memory, a thread or a connection of its process."""
+    """Return whether a handler's records would be lost in a fork."""
+    stream = getattr(handler, "stream", None)
+    if isinstance(handler, logging.FileHandler):  # each process would empty the file
+        return stream is None and "w" in getattr(handler, "mode", "")
     return (
-        any(kind.__name__ in _STATEFUL for kind in type(handler).__mro__)
+        isinstance(stream, io.StringIO)
         or isinstance(getattr(handler, "queue", None), queue.Queue | queue.SimpleQueue)
-        or isinstance(getattr(handler, "stream", None), io.StringIO)
+        or bool(instances([handler], "logging.handlers.BufferingHandler"))
     )
 
 
@@ -170,6 +180,8 @@ def _fields_of(record: logging.LogRecord) -> Record:
 def _plain(value: object) -> object:
     if type(value) is str:
         return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, float):  # also numpy's, for a format such as %(loss).2f
+        return float(value)
     is_plain = type(value) in _PLAIN or (type(value) is int and abs(value) < 2**63)
     return value if is_plain else _plain(str.__str__(str(value)))
 

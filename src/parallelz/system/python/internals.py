@@ -193,13 +193,14 @@ def reset_thread_executor(executor: Private) -> None:
 
 def reset_thread_pool(pool: Private) -> None:
     """Make a `ThreadPool` start again at its next use. Fallback: that use waits in vain."""
+    kind, lock = _module("multiprocessing.pool").ThreadPool, _module("threading").Lock()
 
     def restart() -> None:
-        del pool._check_running
-        pool._check_running()  # a closed pool stays closed
-        start = _module("multiprocessing.pool").ThreadPool.__init__
-        with _needed_to("use a ThreadPool of the program in a task"):
-            start(pool, pool._processes, pool._initializer, pool._initargs)
+        with lock:
+            kind._check_running(pool)  # a closed pool stays closed
+            if pool._check_running is restart:  # or another thread was first
+                kind.__init__(pool, pool._processes, pool._initializer, pool._initargs)
+                del pool._check_running
 
     pool._check_running = restart
 

@@ -2,5 +2,5 @@
 
 Each worker gets its own copy of what can be copied, and an error or a warning for the rest.
 `resources` is the entry point, and follows the steps of a fork. The rules are in `files`,
-`connections` and `thread_pools`.
+`native_outputs`, `connections` and `thread_pools`.
 """

@@ -12,8 +12,8 @@ import sys
 import traceback
 from collections.abc import Iterable
 
+from parallelz.system.python.named_classes import imported, instances
 from parallelz.system.unsharing.descriptors import OpenDescriptor
-from parallelz.system.unsharing.kinds import imported, instances
 
 _PROGRAM = "subprocess.Popen"
 _LOCKS = (
@@ -23,11 +23,15 @@ _LOCKS = (
     "multiprocessing.managers.AcquirerProxy",
 )
 _SEMAPHORE = "multiprocessing.synchronize.Semaphore"
-_OF_CONNECTIONS = re.compile(r"connect|broken ?pipe|socket|\bEOF|\bSSL", re.IGNORECASE)
+_OF_CONNECTIONS = re.compile(
+    r"connect|broken ?pipe|socket|\bEOF|\bSSL|(Operational|Interface)Error", re.IGNORECASE
+)
 
 HINT = (
     "Workers cannot share the connections and pipes that your program has open, because they"
-    " would get each other's answers. If the function needs one, connect inside the function."
+    " would get each other's answers. If the function needs one, connect inside the function;"
+    " also create a pool of connections, such as SQLAlchemy's engine, there. If your tasks take"
+    ' turns, context="fork" shares the connections.'
 )
 
 

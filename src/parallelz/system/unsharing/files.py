@@ -6,14 +6,15 @@ import contextlib
 import gc
 import io
 import os
+import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from pathlib import Path
+from traceback import walk_stack
 from typing import Any, NoReturn
 
-from parallelz.system.files import read_at
-from parallelz.system.unsharing.descriptors import OpenDescriptor, describe
-from parallelz.system.unsharing.kinds import imported, instances
+from parallelz.system.python.named_classes import imported, instances
+from parallelz.system.unsharing import native_outputs
+from parallelz.system.unsharing.descriptors import describe
 from parallelz.system.unsharing.writers import (
     LAYERS,
     SharedWriter,
@@ -29,16 +30,16 @@ _COMPRESSED = (
     "zipfile._ZipWriteFile",
 )
 _ZIP = "zipfile.ZipFile"
+_CODEC = "codecs.StreamWriter"
 _DATABASE = "sqlite3.Connection"
-_SQLITE_HEADER = b"SQLite format 3\0"
-_SQLITE_SUFFIXES = ("-journal", "-wal", "-shm")
+_PLAIN = (*LAYERS, io.BufferedReader)
 
 WRITING_ADVICE = "Return the data from the function, and write it after the map"
 
 
 def kinds() -> tuple[type, ...]:
     """Return the classes of the objects that `OpenFiles` needs."""
-    return (*LAYERS, *imported(*_COMPRESSED, _ZIP, _DATABASE))
+    return (*_PLAIN, *imported(*_COMPRESSED, _ZIP, _DATABASE, _CODEC, *native_outputs.CACHING))
 
 
 class OpenFiles:
@@ -49,7 +50,7 @@ class OpenFiles:
     descriptors
         All but those that lead to the standard output or error, which stay shared.
     native_outputs
-        The files that compiled libraries may write. Only their dates reveal a write.
+        The files that compiled libraries may write.
     has_binary_output
         Whether a binary Python file is open only for writing.
     """
@@ -59,6 +60,14 @@ class OpenFiles:
         self._plain = plain_files(objects)
         for layers in self._plain.values():
             flush_before_fork(layers)
+        tops = (layers[0] for layers in self._plain.values())
+        self.has_binary_output = io.BufferedWriter in map(type, tops)
+        self._describe(fds)
+        if self.native_outputs:
+            native_outputs.flush_caches(objects)
+            self._describe(self.descriptors)  # that has changed their positions and dates
+
+    def _describe(self, fds: Iterable[int]) -> None:
         self.descriptors = {
             fd: each
             for fd, each in describe(fds).items()
@@ -70,9 +79,7 @@ class OpenFiles:
             for each in self.descriptors.values()
             if each.is_regular and each.fd not in written
         ]
-        self.native_outputs = list(filter(_is_output, self._others))
-        tops = (layers[0] for layers in self._plain.values())
-        self.has_binary_output = io.BufferedWriter in map(type, tops)
+        self.native_outputs = native_outputs.outputs_among(self._others)
 
     def begin_worker(self, warn: Callable[[str], object]) -> list[Callable[[], object]]:
         """Separate this fork's files; return the functions to call after each task."""
@@ -80,6 +87,10 @@ class OpenFiles:
         for file in self._others:
             if file.is_readable and file.is_open():
                 file.reopen(file.position)
+        for each in self._objects:
+            if type(each) in _PLAIN:
+                each.close = partial(_close_unless_by_owner, each)
+        encoded = {id(vars(each).get("stream")) for each in instances(self._objects, _CODEC)}
         after_task: list[Callable[[], object]] = []
         for raw, layers in self._plain.items():
             if raw.closed or layers[-1] is not raw:
@@ -88,7 +99,12 @@ class OpenFiles:
             if found is None:
                 after_task.append(partial(_flush_if_open, layers[0]))
             elif (found.is_regular or found.is_pipe) and found.is_open():
-                writer = SharedWriter(found, layers, lambda path: warn(_damage_text(path)))
+                writer = SharedWriter(
+                    found,
+                    layers,
+                    partial(warn, _damage_text(found.path)),
+                    has_codec=id(layers[0]) in encoded,
+                )
                 after_task.append(writer.end_task)
         self._refuse_archives()
         for database in instances(self._objects, _DATABASE):
@@ -112,9 +128,20 @@ class OpenFiles:
         for stream in by_id.values():
             stream.write = _refuse
 
+    def end_worker(self, warn: Callable[[str], object]) -> None:
+        """Warn about the data of tasks that is still in the caches of compiled libraries."""
+        for path in native_outputs.with_unsaved_data(self.native_outputs, self._objects):
+            warn(_damage_text(path))
+
     def warnings(self) -> list[str]:
         """In the program, after the map: return a warning for each native file that changed."""
-        return [_damage_text(each.path) for each in self.native_outputs if each.has_changed()]
+        return [
+            f"the file {each.path!r}, which your program has open, has changed during the map."
+            " If tasks wrote through your program's object, data may be lost or damaged."
+            f" {WRITING_ADVICE}"
+            for each in self.native_outputs
+            if each.has_changed()
+        ]
 
 
 def flush_new_files(warn: Callable[[str], object]) -> None:
@@ -126,30 +153,26 @@ def flush_new_files(warn: Callable[[str], object]) -> None:
     for raw, layers in plain_files(gc.get_objects()).items():
         try:
             layers[0].flush()
-        except OSError as error:
+            has_data = os.fstat(raw.fileno()).st_size > 0
+        except (OSError, ValueError) as error:
             warn(f"the end of the file {raw.name!r}, which a task left open, is lost: {error}")
+            continue
         is_text = type(layers[0]) is io.TextIOWrapper
-        if raw.mode == "wb" and not is_text and not isinstance(raw.name, int):
+        if raw.mode == "wb" and has_data and not is_text and not isinstance(raw.name, int):
             warn(
                 f"a task has written to the file {os.fsdecode(raw.name)!r} and left it open, so"
                 f" it may be incomplete or damaged. {WRITING_ADVICE}"
             )
 
 
-def _is_output(file: OpenDescriptor) -> bool:
-    """Return whether a file is writable, and not of a kind that processes share on purpose."""
-    is_memory = not file.status.st_nlink or file.path.startswith("/dev/shm/")
-    if not file.is_writable or file.always_appends or is_memory or _is_database(file):
-        return False
-    return f" {file.status.st_ino} ".encode() not in Path("/proc/self/maps").read_bytes()
+def _close_unless_by_owner(file: io.IOBase) -> None:
+    """Keep an inherited file open for later tasks if an object closes it along with itself.
 
-
-def _is_database(file: OpenDescriptor) -> bool:
-    """Return whether a file belongs to SQLite, whose locks keep writers apart."""
-    header = b""
-    with contextlib.suppress(OSError):  # it is write-only
-        header = read_at(file.fd, len(_SQLITE_HEADER), 0)
-    return header == _SQLITE_HEADER or file.path.endswith(_SQLITE_SUFFIXES)
+    A task gets a copy of a `ZipFile` among its arguments, but with the inherited file inside.
+    """
+    callers = (frame.f_code.co_name for frame, _ in walk_stack(sys._getframe()))
+    if {"close", "__del__"}.isdisjoint(callers):
+        type(file).close(file)
 
 
 def _check_commit(database: Any, change_count: int, warn: Callable[[str], object]) -> None:  # noqa: ANN401 - of sqlite3

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from parallelz.system.python import internals
-from parallelz.system.unsharing.kinds import imported, instances
+from parallelz.system.python.named_classes import imported, instances
 
 _RESETS = {
     "concurrent.futures.thread.ThreadPoolExecutor": internals.reset_thread_executor,

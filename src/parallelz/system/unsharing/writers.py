@@ -54,28 +54,38 @@ class SharedWriter:
     Parameters
     ----------
     warn
-        Called with the path at a write that may not give what a loop gives.
+        Called at a write that may not give what a loop gives.
+    has_codec
+        Whether a binary file is that of `codecs.open`, and so has text.
     """
 
     def __init__(
-        self, file: OpenDescriptor, layers: list[Any], warn: Callable[[str], object]
+        self,
+        file: OpenDescriptor,
+        layers: list[Any],
+        warn: Callable[[], object],
+        *,
+        has_codec: bool,
     ) -> None:
         self._file, self._layers, self._warn = file, layers, warn
         self._raw = raw = layers[-1]
-        self._is_text = type(layers[0]) is io.TextIOWrapper
+        self._is_text = has_codec or type(layers[0]) is io.TextIOWrapper
+        self._newline = b"\n"
         self._held = bytearray()
         self._lock = threading.RLock()  # for the threads of a task
         self._is_shared = True
         self._drop_buffers()
-        raw.write = self._write
+        self._close_raw = raw.close
+        raw.write, raw.close = self._write, self._close
         if file.is_regular:
             raw.seek = self._seek
             if file.is_readable and file.position != file.status.st_size:
                 self._unshare(file.position)
-        if self._is_text:
-            text = layers[0]
+        text: Any = layers[0]
+        if type(layers[0]) is io.TextIOWrapper:
             self._newline = "\n".encode(text.encoding).removeprefix("".encode(text.encoding))
-            self._flush_buffer, text.buffer.flush = text.buffer.flush, self._flush
+            self._flush_buffer = text.buffer.flush
+            text.buffer.flush = self._flush
 
     def _drop_buffers(self) -> None:
         """Forget the data and the lock of a thread that was writing during the fork."""
@@ -95,7 +105,7 @@ class SharedWriter:
 
     def _write(self, data: bytes) -> int | None:
         if not (self._is_text and (self._is_shared or self._file.always_appends)):
-            self._warn(self._file.path)
+            self._warn()
             return io.FileIO.write(self._raw, data)
         with self._lock:
             self._held += data
@@ -107,6 +117,11 @@ class SharedWriter:
         self._flush_buffer()
         if self._held:
             self._release_lines()
+
+    def _close(self) -> None:
+        if self._held:
+            self._release(len(self._held))
+        self._close_raw()
 
     def _release_lines(self) -> None:
         with self._lock:
@@ -124,7 +139,7 @@ class SharedWriter:
         if self._is_shared and (offset or whence == os.SEEK_SET):
             self._release(len(self._held))
             if not self._is_text and self._file.has_changed():
-                self._warn(self._file.path)  # numpy writes to the descriptor, and then seeks
+                self._warn()  # numpy writes to the descriptor, and then seeks
             self._unshare(self._raw.tell())
         return io.FileIO.seek(self._raw, offset, whence)
 

@@ -1,4 +1,4 @@
-"""Warns if the function of a map changes objects of which workers have only copies."""
+"""Warns if the function of a map relies on objects that workers lack, or have only as copies."""
 
 from __future__ import annotations
 
@@ -6,19 +6,28 @@ import io
 import re
 import sys
 from collections.abc import Iterator
+from functools import partial
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
+from parallelz.lint.failsafe import findings_of
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.contents import CODE, Contents
+from parallelz.serialize.by_value.pickler import PickledFunction
 from parallelz.serialize.by_value.walk import functions_in, used_by, variables_of
 from parallelz.serialize.bytecode import Facts, facts_of
 from parallelz.serialize.modules.user_modules import is_own
+from parallelz.system.python.named_classes import instances
+from parallelz.system.unsharing.connections import HINT
 from parallelz.system.unsharing.files import WRITING_ADVICE, OpenFiles
-from parallelz.system.unsharing.kinds import instances
 
 _OUTPUT = re.compile(
-    r".*(write|save|dump|export|upload|copy|execute).*|to_\w+|tofile|print|run"
+    r"\w*(write|save|dump|export|upload|execute|send)\w*|to_(?!numpy|list|dict|frame)\w+|tofile"
+    r"|post|makedirs|mkdir|rename|shutil|subprocess|system|run|check_call"
 )
+"""Words by which a function probably has an effect outside its process."""
+
+_TABLES = ("pandas.DataFrame", "pandas.Series", "xarray.DataArray", "xarray.Dataset")
 _READING_ON = frozenset(["next", "read", "readline", "readinto", "load", "fromfile"])
 _WRITING = frozenset(["write", "writelines", "writer", "print", "dump", "savetxt", "to_csv"])
 _READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile")
@@ -33,7 +42,15 @@ class _Use(NamedTuple):
 
     @property
     def is_change(self) -> bool:
-        return self.name in self.facts.changed | self.facts.changed_cells
+        owner, _, name = self.name.rpartition(".")
+        facts = self.facts
+        return name in (
+            facts.changed_attributes if owner else facts.changed | facts.changed_cells
+        )
+
+    @property
+    def may_read(self) -> bool:
+        return "." in self.name or self.name in self.facts.read
 
     @property
     def is_sum(self) -> bool:
@@ -41,8 +58,22 @@ class _Use(NamedTuple):
         return is_assigned and type(self.value) in (int, float)
 
 
+def _bound_by(function: object) -> list[_Use]:
+    """Return the arguments of a `partial`, or the attributes that a method names."""
+    if type(function) is partial and type(function.func) is FunctionType:
+        code = function.func.__code__
+        bound = dict(zip(code.co_varnames, function.args, strict=False)) | function.keywords
+    elif type(function) is MethodType and is_own(type(function.__self__).__module__):
+        code = function.__code__
+        attributes = getattr(function.__self__, "__dict__", {}).items()
+        bound = {f"self.{name}": value for name, value in attributes if name in code.co_names}
+    else:
+        return []
+    return [_Use(name, value, facts_of(code)) for name, value in bound.items()]
+
+
 def _uses_by(function: object) -> list[_Use]:
-    return [
+    return _bound_by(function) + [
         _Use(name, value, facts_of(each.__code__))
         for each in functions_in(function, used_by)
         if is_own(each.__globals__.get("__name__"))
@@ -56,8 +87,9 @@ def check_filled(function: object) -> Iterator[str]:
     changes = [use for use in uses if use.is_change]
     copies = [use for use in changes if _is_copied(use.value)]
     words = (word for use in uses for word in use.facts.words)
-    has_output = len(copies) < len(changes) or any(map(_OUTPUT.fullmatch, words))
-    read = {use.name for use in uses if use.name in use.facts.read}
+    has_file = any(type(use.value) is io.TextIOWrapper for use in uses)
+    has_output = has_file or len(copies) < len(changes) or any(map(_OUTPUT.fullmatch, words))
+    read = {use.name for use in uses if use.may_read}
     for use in (*copies, *(use for use in uses if use.is_sum)):
         if not (has_output and use.name in read):  # otherwise it is scratch space or a cache
             yield (
@@ -70,7 +102,7 @@ def check_filled(function: object) -> Iterator[str]:
 
 def _is_copied(value: object) -> bool:
     """Return whether a value is plain data. A library's object may write to a file."""
-    if instances([value], "pandas.DataFrame", "pandas.Series", "xarray.DataArray"):
+    if instances([value], *_TABLES):
         return True
     contents = Contents(value)
     is_plain = not contents.opaque and all(is_own(kind.__module__) for kind in contents.classes)
@@ -86,7 +118,7 @@ def _has_own_memory(array: Any) -> bool:  # noqa: ANN401 - of numpy
 def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
     """Check for uses of the program's files that workers cannot observe themselves."""
     uses = _uses_by(function)
-    seeks = any("seek" in use.facts.words for use in uses)
+    seeks = any(use.facts.words & {"seek", "set"} for use in uses)
     for use in uses:
         if _is_reader(use.value) and use.facts.words & _READING_ON and not seeks:
             yield (
@@ -99,17 +131,55 @@ def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
                 f"the function writes to an open file through {use.name!r}. Each worker has its"
                 f" own copy of that object, so data may be lost or damaged. {WRITING_ADVICE}"
             )
+        elif _fills_queue(use):
+            yield (
+                f"the function puts data into the queue {use.name!r}, of which each worker has"
+                " its own copy. Use a multiprocessing.Queue, or return the data"
+            )
+
+
+def check_connections(function: object, lost: set[int]) -> Iterator[str]:
+    """Check whether a function names a lost descriptor; it may catch the error and go on."""
+    for use in _uses_by(function):
+        if hasattr(type(use.value), "fileno") and lost & {
+            *findings_of(_descriptor_of, use.value)
+        }:
+            yield f"the connection {use.name!r} will fail in tasks. {HINT}"
+            return
+
+
+def check_unpicklable(functions: list[PickledFunction]) -> Iterator[str]:
+    """Check whether functions may catch the NameError of a global that could not be sent."""
+    codes = [each.function.__code__ for each in functions]
+    missing = {name for each in functions for name in each.unpicklable}
+    missing.difference_update(*(facts_of(code).bound for code in codes))
+    if missing and any(code.co_exceptiontable for code in codes):
+        yield (
+            f"workers lack the variable {min(missing)!r}, because it cannot be pickled, so each"
+            " use raises NameError. Open or create it inside the function"
+        )
+
+
+def _descriptor_of(file: Any) -> Iterator[int]:  # noqa: ANN401 - any file or connection
+    yield file.fileno()
+
+
+def _fills_queue(use: _Use) -> bool:
+    is_queue = bool(instances([use.value], "queue.Queue", "queue.SimpleQueue"))
+    return is_queue and "put" in use.facts.words and "get" not in use.facts.words
 
 
 def _is_reader(value: Any) -> bool:  # noqa: ANN401 - any object
     if instances([value], *_READERS):
         return not value.closed and not value.writable()
-    return bool(instances([value], "_csv.Reader", "csv.DictReader"))
+    return bool(instances([value], "_csv.Reader", "csv.DictReader", "cv2.VideoCapture"))
 
 
 def _writes_to_memory(use: _Use, files: OpenFiles | None) -> bool:
-    """Return whether text goes to a `StringIO`. That is how a readable text file is pickled."""
+    """Return whether data goes to a shelf or a `StringIO`, as which a text file is pickled."""
     file, words = use.value, use.facts.words
+    if instances([file], "shelve.Shelf"):
+        return use.is_change
     if type(file) is not io.StringIO and (files or type(file) is not io.TextIOWrapper):
         return False
     is_written = words & _WRITING and not words & {"getvalue", *_READING_ON}

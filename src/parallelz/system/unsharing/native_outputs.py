@@ -1,0 +1,68 @@
+"""Notices if tasks write to a file that a compiled library of the program has open."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+from parallelz.system.files import read_at
+from parallelz.system.python.named_classes import instances
+from parallelz.system.unsharing.descriptors import OpenDescriptor
+
+CACHING = ("h5py.HLObject", "netCDF4.Dataset", "tables.File")
+"""The classes of HDF5 and netCDF, whose caches hold megabytes before the file changes."""
+
+_SQLITE_HEADER = b"SQLite format 3\0"
+_SQLITE_SUFFIXES = ("-journal", "-wal", "-shm")
+
+
+def outputs_among(files: Iterable[OpenDescriptor]) -> list[OpenDescriptor]:
+    """Return the writable files, without the kinds that processes share on purpose."""
+    found = [
+        each
+        for each in files
+        if each.is_writable and not each.always_appends
+        if each.status.st_nlink and not each.path.startswith("/dev/shm/")
+        if not _is_database(each)
+    ]
+    mapped = Path("/proc/self/maps").read_bytes() if found else b""
+    return [each for each in found if b" %d " % each.status.st_ino not in mapped]
+
+
+def _is_database(file: OpenDescriptor) -> bool:
+    """Return whether a file belongs to SQLite, whose locks keep writers apart."""
+    header = b""
+    with contextlib.suppress(OSError):  # it is write-only
+        header = read_at(file.fd, len(_SQLITE_HEADER), 0)
+    return header == _SQLITE_HEADER or file.path.endswith(_SQLITE_SUFFIXES)
+
+
+def flush_caches(objects: list[object]) -> None:
+    """Make the libraries write what they hold."""
+    flushes = [each.sync for each in instances(objects, "netCDF4.Dataset") if each.isopen()]
+    flushes += (each.flush for each in instances(objects, "tables.File"))
+    files = set()
+    for part in instances(objects, "h5py.HLObject"):  # a dataset keeps its file open
+        with contextlib.suppress(Exception):  # it is closed; the class depends on the version
+            files.add(part.file)
+    for flush in (*flushes, *(each.flush for each in files)):
+        with contextlib.suppress(Exception):  # it is closed or read-only
+            flush()
+
+
+def with_unsaved_data(files: list[OpenDescriptor], objects: list[object]) -> list[str]:
+    """At the end of a worker: return the paths for which the libraries hold data of tasks.
+
+    They flush into empty files, because the flushes of several workers would damage a real one.
+    """
+    if not files or not instances(objects, *CACHING):
+        return []
+    files = [each for each in files if each.is_open()]
+    for file in files:
+        with tempfile.TemporaryFile() as empty:
+            os.dup2(empty.fileno(), file.fd)
+    flush_caches(objects)
+    return [each.path for each in files if os.fstat(each.fd).st_size]
