@@ -1,4 +1,4 @@
-"""Warns if the function of a map relies on objects that workers lack, or have only as copies."""
+"""Warns if the function of a map relies on objects that workers lack, or have as copies."""
 
 from __future__ import annotations
 
