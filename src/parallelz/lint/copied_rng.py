@@ -60,7 +60,7 @@ class _Path(NamedTuple):
 
 def check_pickled(pickled: PickledFunction) -> Iterator[str]:
     """Do `check_values` for the closure, the defaults and the globals of a function."""
-    function, _, names = pickled
+    function, _, names, _ = pickled
     copied = {name: function.__globals__.get(name) for name in names}
     return check_values(function.__name__, _values_of(function) | copied, function)
 

@@ -34,7 +34,7 @@ class NameConflicts:
 
     def check_pickled(self, pickled: PickledFunction) -> Iterator[str]:
         """Yield warnings about the globals that a shipped function reads."""
-        function, names, _ = pickled
+        function, names, _, _ = pickled
         if home_of(function) not in MAIN_HOMES:
             return
         own = assigned_by_code(function.__code__)
