@@ -36,7 +36,7 @@ from parallelz.system.processes.forks import (
     open_descriptors,
 )
 from parallelz.system.python import internals
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine
 from parallelz.system.unsharing import resources
 from parallelz.system.unsharing.connections import has_process_lock
 from parallelz.warning_categories import CorrectnessWarning, UsageWarning
@@ -100,7 +100,7 @@ def _is_beside_program(config: ClusterConfig) -> bool:
     """Return whether the cluster is local, and this process is neither kernel nor engine."""
     is_local = {config.cluster.engines, config.cluster.controller} <= {None, "local"}
     in_kernel = "ipykernel" in sys.modules and hasattr(running_shell(), "kernel")
-    return is_local and not (in_kernel or lenders)
+    return is_local and not (in_kernel or is_on_engine())
 
 
 @cache

@@ -22,8 +22,8 @@ from parallelz.client.views.flags import flags_of, options_of
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.cluster import Cluster
 from parallelz.errors import ParallelzError
-from parallelz.lint.linter import check_open_files, check_results, watching_variables
 from parallelz.options.values import integer_of
+from parallelz.pitfalls.linter import check_open_files, check_results, watching_variables
 from parallelz.pool.cluster_pool import Pool, finish_workers
 from parallelz.pool.forks import Forks, may_fork
 from parallelz.protocol.safe_strings import brief_repr

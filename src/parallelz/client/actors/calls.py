@@ -24,7 +24,7 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import ACTOR
 from parallelz.serialize.writable_arrays import wanting_writable
 from parallelz.system.output.warn_user import warn_user
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine
 from parallelz.warning_categories import CorrectnessWarning, DataLossWarning
 
 __tracebackhide__ = is_parallelz_error
@@ -56,7 +56,7 @@ class CallResult(AsyncResult):
         )
 
     def __reduce__(self) -> tuple[object, ...]:
-        if lenders and arguments.current() is None:  # a task is returning it
+        if is_on_engine() and arguments.current() is None:  # a task is returning it
             raise TypeError(
                 f"{self._name}() returns an AsyncResult, which a task cannot return. Return its"
                 " value, as in lambda x: actor.method(x).get()"

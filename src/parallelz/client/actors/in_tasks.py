@@ -13,7 +13,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.errors import ConnectionFileError
 from parallelz.ids import program_of, session_of
 from parallelz.structures.lru import LRU
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine, lenders
 
 CONNECT_TIMEOUT_S = 60.0  # the controller may be restarting
 PROGRAMS_COUNT_MAX = 4
@@ -29,7 +29,7 @@ def connection_for(address: Address) -> Connection:
     client = session_of(address.actor_id)
     if (own := by_client.get(client)) is not None:
         return own.connection
-    if not lenders:
+    if not is_on_engine():
         raise RuntimeError(
             f"this process cannot call the actor {address.name}: a handle works only while the"
             " client that created it is open, in that program and in the tasks of its cluster"
@@ -48,7 +48,7 @@ def connection_for(address: Address) -> Connection:
 
 def await_at_end(result: CallResult) -> None:
     """Let the running task, if there is one, end only after this call."""
-    if lenders and (task_id := lenders[0].running_id):
+    if is_on_engine() and (task_id := lenders[0].running_id):
         lenders[0].after_each_task(_await_calls)
         calls = _calls.setdefault(task_id, deque())
         while calls and calls[0].ready() and not calls[0]._has_unseen_error:

@@ -51,8 +51,8 @@ from parallelz.client.wire.outgoing.definitions import Fixed, Function
 from parallelz.client.wire.outgoing.slicing import Arriving, known_count
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.lint.linter import watching_variables
 from parallelz.options.values import integer_of
+from parallelz.pitfalls.linter import watching_variables
 from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.lazy_input.undo_log import UndoLog
 from parallelz.serialize.payload import PLAIN, Call

@@ -29,7 +29,7 @@ from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
 from parallelz.system.output import footer
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine
 
 if TYPE_CHECKING:
     from parallelz.client.results.estimate import Estimate
@@ -67,7 +67,7 @@ class Tasks(Protocol):
 
 def ends_quietly(connection: Connection, call: Submission | None) -> bool:
     """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output."""
-    if call is None or lenders:  # in a task, the wait would delay lending its engine
+    if call is None or is_on_engine():  # in a task, the wait would delay lending its engine
         return False
     if not connection.wait(lambda: not call.pending_count, SHORT_CALL_S):
         return False

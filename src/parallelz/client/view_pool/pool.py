@@ -32,7 +32,7 @@ from parallelz.client.wire.closing import exit_handler
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ParallelzError, SerializationError
-from parallelz.lint.linter import watching_variables
+from parallelz.pitfalls.linter import watching_variables
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.lazy_input.undo_log import list_as_read
 from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call

@@ -85,7 +85,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.lint.linter import watching_variables
+from parallelz.pitfalls.linter import watching_variables
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.tags import TagValue
 from parallelz.serialize.functions.definitions import builtin_task, named_definition

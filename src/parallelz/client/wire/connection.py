@@ -68,7 +68,7 @@ from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.lint.linter import Linter
+from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.buffers import Buffer, SharedBuffer
 from parallelz.protocol.connection import ConnectionInfo
@@ -90,7 +90,7 @@ from parallelz.system.calls import fill_standard_streams
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.processes.forks import disowned_by_forks
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine, lenders
 from parallelz.transport.arena import PACKED_BYTES, Arena
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink
@@ -793,7 +793,7 @@ class Connection:
             return True
         self.check_open()
         try:
-            if lenders and lenders[0].has_waiting_task:
+            if is_on_engine() and lenders[0].has_waiting_task:
                 return wait_in_task(self.pump, self.ledger, is_done, timeout_s, lenders[0])
             return self.pump.wait(is_done, timeout_s)
         except ClusterError:

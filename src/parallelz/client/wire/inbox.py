@@ -20,7 +20,7 @@ from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.widgets import WidgetViews
 from parallelz.ids import Digest, TaskId, ranges
-from parallelz.lint.linter import Linter
+from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.buffers import Buffer, SharedBuffer
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (

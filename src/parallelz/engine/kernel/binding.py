@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from parallelz.system.output.warn_user import warn_user
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine, lenders
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
 from parallelz.warning_categories import UsageWarning
 
@@ -33,7 +33,7 @@ def bind_kernel() -> str:
     """
     from parallelz.engine.engine import Engine  # clients import this module, too
 
-    engine = lenders[0] if lenders else None
+    engine = lenders[0] if is_on_engine() else None
     if not isinstance(engine, Engine):
         raise RuntimeError(
             "bind_kernel must run on an engine: call it with rc[0].apply_sync(bind_kernel)"

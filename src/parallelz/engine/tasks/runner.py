@@ -28,7 +28,7 @@ from parallelz.engine.tasks.tracing import Tracing
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
 from parallelz.ids import SessionId, TaskId, program_of
-from parallelz.lint.unseeded import watch_new_generators
+from parallelz.pitfalls.unseeded import watch_new_generators
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
 from parallelz.protocol.safe_strings import arguments_text, sendable_text

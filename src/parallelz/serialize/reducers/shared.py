@@ -37,7 +37,7 @@ from parallelz.system.processes.handle_passing import (
     send_handle,
 )
 from parallelz.system.python import internals
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine
 
 _HANDLES = {
     "_ctypes": {"Array", "Structure", "_SimpleCData"},
@@ -119,7 +119,7 @@ def reduce_shared_array(array: Any, copy: Callable[[], object]) -> tuple[object,
     while type(owner) in (type(array), memoryview):
         owner = owner.obj if type(owner) is memoryview else owner.base
     # Results are copied, because their engine may end.
-    if owner is None or lenders or not (is_handle(owner) and array.flags.writeable):
+    if owner is None or is_on_engine() or not (is_handle(owner) and array.flags.writeable):
         return None
     if not array.size or (isinstance(owner, mmap.mmap) and not _shared_block(owner)):
         return None
@@ -266,7 +266,7 @@ _servers: dict[int, _Server] = {}  # by pid, because a fork lacks the thread
 
 def pause_serving() -> None:
     """Stop handing out descriptors. An engine goes on, because its results may have some."""
-    if not lenders and (server := _servers.get(os.getpid())) and not server.is_kept:
+    if not is_on_engine() and (server := _servers.get(os.getpid())) and not server.is_kept:
         server.stop()
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type
 from parallelz.serialize.reducers.shared import Descriptor, heirs, warners
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine
 
 Tensor = Any
 """A tensor. The type is not named, because torch may not be installed."""
@@ -22,7 +22,7 @@ def reduce_shared_tensor(tensor: Tensor) -> object:
     """Return how to attach to a tensor in shared memory (see `shared`), or to copy another."""
     is_plain = tensor.is_cpu and tensor.layout is sys.modules["torch"].strided
     is_lazy = tensor.is_conj() or tensor.is_neg() or tensor.is_quantized or tensor.is_nested
-    if lenders or not is_plain or is_lazy or not tensor.is_shared():
+    if is_on_engine() or not is_plain or is_lazy or not tensor.is_shared():
         return reduce_tensor(tensor)
     storage = tensor.untyped_storage()
     try:

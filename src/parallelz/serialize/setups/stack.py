@@ -19,7 +19,7 @@ from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import Scope, current_injected_globals
 from parallelz.serialize.setups.setup import Setup
 from parallelz.serialize.setups.steps import run_step
-from parallelz.system.python.lending import lenders
+from parallelz.system.python.lending import is_on_engine, lenders
 
 BUSY_RETRY_S = 0.1
 
@@ -88,7 +88,7 @@ class SetupStack:
     def _catch_up(self, wanted: list[Setup], setup: Setup, carried: WithSteps) -> None:
         if setup.is_running:  # a step waits for other tasks, and has lent its engine
             raise UnmetDependency("an initializer is still running", retry_after_s=BUSY_RETRY_S)
-        engine_id = lenders[0].engine_id if lenders else -1
+        engine_id = lenders[0].engine_id if is_on_engine() else -1
         for step in carried.steps:
             if engine_id in step.skipped:
                 continue

@@ -45,6 +45,11 @@ running_methods: list[str] = []
 """Contains the id of an actor while this process runs its code, and is empty otherwise."""
 
 
+def is_on_engine() -> bool:
+    """Return whether this process is an engine, so that its callers are tasks."""
+    return bool(lenders)
+
+
 def refuse_in_method(what: str) -> None:
     """Raise RuntimeError if the code of an actor is running, which must not do this."""
     if running_methods:

@@ -19,7 +19,7 @@ import msgspec
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.versions import PackageVersions
 from parallelz.ids import Digest
-from parallelz.lint.linter import Linter
+from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions

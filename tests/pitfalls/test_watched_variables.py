@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from parallelz.lint.linter import watching_variables
+from parallelz.pitfalls.linter import watching_variables
 
 
 @pytest.mark.filterwarnings("error")

@@ -22,7 +22,7 @@ from types import (
 )
 from typing import Any, NamedTuple
 
-from parallelz.lint.module_values import ModuleValue
+from parallelz.pitfalls.module_values import ModuleValue
 from parallelz.serialize.by_value.pickler import PickledFunction, contents_of_cells
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts
 from parallelz.serialize.bytecode import facts_of

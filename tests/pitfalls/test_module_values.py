@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.lint.module_constants import constants_in
+from parallelz.pitfalls.module_constants import constants_in
 
 SOURCE = """
 steps: int = 100

@@ -8,7 +8,7 @@ from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from parallelz.lint.copied_rng import (
+from parallelz.pitfalls.copied_rng import (
     Found,
     advice_for,
     generators_in,

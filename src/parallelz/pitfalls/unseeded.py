@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Any
 
 from parallelz.errors import PACKAGE_DIR
-from parallelz.lint.failsafe import findings_of
+from parallelz.pitfalls.failsafe import findings_of
 from parallelz.serialize.modules.files import is_own_file
 
 

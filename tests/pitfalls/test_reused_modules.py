@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from parallelz.lint.reused_modules import ReusedModules
+from parallelz.pitfalls.reused_modules import ReusedModules
 
 CHOOSE = "def choose(file):\n    global path\n    path = file\n"
 

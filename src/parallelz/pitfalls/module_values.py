@@ -19,7 +19,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.ids import Digest
-from parallelz.lint.module_constants import (
+from parallelz.pitfalls.module_constants import (
     Constant,
     Literal,
     changed_in,

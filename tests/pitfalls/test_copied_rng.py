@@ -9,7 +9,7 @@ import types
 import numpy as np
 import pytest
 
-from parallelz.lint.copied_rng import generators_among, held_by
+from parallelz.pitfalls.copied_rng import generators_among, held_by
 
 SCRIPT = """
 import numpy as np

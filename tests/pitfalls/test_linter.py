@@ -8,8 +8,8 @@ import pytest
 
 from parallelz import CorrectnessWarning
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.lint.failsafe import findings_of
-from parallelz.lint.linter import Linter, watching_variables
+from parallelz.pitfalls.failsafe import findings_of
+from parallelz.pitfalls.linter import Linter, watching_variables
 from parallelz.serialize import payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -50,7 +50,7 @@ def test_a_check_that_fails_changes_nothing(check, script, monkeypatch):
         failures.append(args)
         raise RecursionError
 
-    monkeypatch.setattr(f"parallelz.lint.{check}", fail)
+    monkeypatch.setattr(f"parallelz.pitfalls.{check}", fail)
     double, linter = script["double"], Linter(EngineNames())
     sent = Definitions(list, linter=linter).of(double)
     assert sent.digest == DefinitionCache().definition_of(double).digest

@@ -11,7 +11,7 @@ import warnings
 import pytest
 
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.lint.linter import LOOKS_PER_S, Linter
+from parallelz.pitfalls.linter import LOOKS_PER_S, Linter
 from parallelz.serialize.setups.engine_names import EngineNames
 
 

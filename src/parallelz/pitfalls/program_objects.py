@@ -10,7 +10,7 @@ from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from parallelz.lint.failsafe import findings_of
+from parallelz.pitfalls.failsafe import findings_of
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.contents import CODE, Contents
 from parallelz.serialize.by_value.pickler import PickledFunction

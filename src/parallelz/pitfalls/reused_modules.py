@@ -13,7 +13,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.ids import Digest
-from parallelz.lint.surroundings import VARIABLES, parts_set_by
+from parallelz.pitfalls.surroundings import VARIABLES, parts_set_by
 from parallelz.serialize.by_value.walk import attributes_of_class, helpers_of, sent_with, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules

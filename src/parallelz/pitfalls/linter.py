@@ -12,13 +12,13 @@ from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 from parallelz.ids import Digest
-from parallelz.lint import copied_rng, program_objects
-from parallelz.lint.failsafe import findings_of
-from parallelz.lint.module_values import ModuleVariables, Watch, values_read_by
-from parallelz.lint.name_conflicts import NameConflicts
-from parallelz.lint.repeated_rng import SentGenerators
-from parallelz.lint.surroundings import Surroundings, parts_set_by, parts_set_with
-from parallelz.lint.watched_variables import WatchedVariables
+from parallelz.pitfalls import copied_rng, program_objects
+from parallelz.pitfalls.failsafe import findings_of
+from parallelz.pitfalls.module_values import ModuleVariables, Watch, values_read_by
+from parallelz.pitfalls.name_conflicts import NameConflicts
+from parallelz.pitfalls.repeated_rng import SentGenerators
+from parallelz.pitfalls.surroundings import Surroundings, parts_set_by, parts_set_with
+from parallelz.pitfalls.watched_variables import WatchedVariables
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.pickler import PickledFunction, pickled_functions
 from parallelz.serialize.functions.cache import name_of
@@ -33,7 +33,7 @@ from parallelz.system.unsharing.resources import ProgramResources
 from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
-    from parallelz.lint.reused_modules import ReusedModules
+    from parallelz.pitfalls.reused_modules import ReusedModules
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
@@ -117,7 +117,7 @@ class Linter:
 
     @cached_property
     def _reused(self) -> ReusedModules:
-        from parallelz.lint.reused_modules import ReusedModules  # few programs need it
+        from parallelz.pitfalls.reused_modules import ReusedModules  # few programs need it
 
         return ReusedModules()
 
