@@ -29,7 +29,7 @@ from parallelz.pool.forks import Forks, may_fork
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import named_definition
-from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.functions.whole_script import for_map
 from parallelz.serialize.payload import PLAIN
 from parallelz.system.machine.cores import cores
 from parallelz.system.output.warn_user import warn_user
@@ -161,7 +161,7 @@ def map(  # type: ignore[misc]
     with _OneCallPool(n, context, options, roots=[f, *items]) as pool:
         try:
             result = pool.view.with_flags(**flags).map_async(
-                with_script(f, pool.heritage) if not flags.get("cache") else f,
+                for_map(f, pool.heritage, is_cached=bool(flags.get("cache"))),
                 *items,
                 chunksize=chunksize,
                 return_exceptions=return_exceptions,

@@ -58,6 +58,11 @@ def with_script(function: Any, heritage: Heritage | None) -> Any:  # noqa: ANN40
     return partial(call_with_script, FunctionType(_naming(names), needs.namespace), function)
 
 
+def for_map(function: Any, heritage: Heritage | None, *, is_cached: bool) -> Any:  # noqa: ANN401
+    """Return what `parallelz.map` sends for a function."""
+    return function if is_cached else with_script(function, heritage)
+
+
 _OF_PYTHON = re.compile(r"__\w+__|_+|_i+|_i?\d+|_[iod]h|In|Out|exit|quit|get_ipython")
 
 
