@@ -99,3 +99,28 @@ def test_a_client_that_leaves_a_cluster_that_was_stopped_does_not_wait(tmp_path:
         start_s = time.monotonic()
         other.close()
         assert time.monotonic() - start_s < 5.0
+
+
+CLEANUPS = """
+import os, signal, sys, time
+from parallelz.client.wire import closing
+closing.at_fatal_signal(lambda: print("unregistered", flush=True))()
+assert signal.getsignal(signal.SIGHUP) == signal.SIG_DFL
+closing.at_fatal_signal(lambda: print("first", flush=True))
+closing.at_fatal_signal(lambda: 1 / 0)
+closing.at_fatal_signal(lambda: print("last", flush=True))
+if sys.argv[1] == "stuck":
+    closing.CLEANUP_TIMEOUT_S = 0.1
+    closing.at_fatal_signal(lambda: time.sleep(600))
+if os.fork():
+    os.wait()
+signal.raise_signal(signal.SIGHUP)
+"""
+
+
+@pytest.mark.posix(reason="it uses signals that Windows lacks")
+@pytest.mark.parametrize(("kind", "called"), [("quick", ["last", "first"]), ("stuck", [])])
+def test_cleanups_run_before_a_signal_ends_the_program(kind: str, called: list[str]) -> None:
+    command = [sys.executable, "-c", CLEANUPS, kind]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (done.returncode, done.stdout.split()) == (-signal.SIGHUP, called), done.stderr

@@ -2,7 +2,8 @@
 
 Python runs no code when a signal ends a program, so unsent tasks would be lost. The handlers
 here only replace the default action of the signals. They end the program as soon as the
-controllers have all tasks, or immediately when the signal arrives a second time.
+controllers have all tasks and the cleanups have run, or immediately when the signal arrives a
+second time.
 
 The last client takes these handlers with it, and all hooks and threads that clients share.
 """
@@ -14,7 +15,7 @@ import signal
 import threading
 import time
 import weakref
-from _thread import start_new_thread
+from _thread import allocate_lock, start_new_thread
 from collections.abc import Callable
 from types import FrameType
 from typing import TYPE_CHECKING
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from parallelz.transport.tunnel import Passage
 
 DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
+CLEANUP_TIMEOUT_S = 9.0  # for all cleanups, beyond the time of the delivery
 
 
 def close_all(
@@ -68,6 +70,7 @@ class _ExitHandler:
         self.after_last_client: set[Callable[[], object]] = set()
         self._lock = threading.RLock()  # one client may open while another closes
         self._pumps: weakref.WeakSet[Pump] = weakref.WeakSet()
+        self._cleanups: dict[object, Callable[[], object]] = {}
         self._handlers = [
             FallbackHandler(number, self._take_signal) for number in ENDING_SIGNALS
         ]
@@ -87,6 +90,19 @@ class _ExitHandler:
                 handler.install()
             resume_serving()
 
+    def add_cleanup(self, cleanup: Callable[[], object]) -> Callable[[], None]:
+        """See `at_fatal_signal`."""
+
+        def unregister() -> None:
+            self._cleanups.pop(unregister, None)
+            self.remove_unused()
+
+        with self._lock:
+            self._cleanups[unregister] = cleanup
+            for handler in self._handlers:
+                handler.install()
+        return unregister
+
     def forget(self, pump: Pump, *, is_outlived: bool) -> None:
         """Note that a client is closed, and whether its cluster goes on."""
         with self._lock:
@@ -102,15 +118,16 @@ class _ExitHandler:
         term_unused_context()
 
     def remove_unused(self) -> None:
-        """Remove the handlers if no client is open; only the main thread leaves no trace."""
+        """Remove the handlers if nothing needs them; only the main thread leaves no trace."""
         with self._lock:
-            for handler in () if self._pumps else self._handlers:
+            for handler in () if self._pumps or self._cleanups else self._handlers:
                 handler.remove()
 
     def disown(self) -> None:
         """Restore the default actions, because a forked process has no client."""
         self._lock = threading.RLock()
         self._pumps.clear()
+        self._cleanups.clear()
         self.remove_unused()
 
     def _take_signal(self, number: int, frame: FrameType | None) -> None:
@@ -132,8 +149,19 @@ class _ExitHandler:
                 pump.leave()
             for pump in pumps:
                 pump.join(max(until_s - time.monotonic(), 0.0))
+            self._clean_up()
         finally:
             signal_self(number)
+
+    def _clean_up(self) -> None:
+        """Run the cleanups in a thread, because they may need a lock of the stopped program."""
+        running = allocate_lock()
+        running.acquire()
+        calls = contextlib.ExitStack()
+        for call in (running.release, *self._cleanups.values()):
+            calls.callback(call)
+        start_new_thread(calls.close, ())
+        running.acquire(timeout=CLEANUP_TIMEOUT_S)
 
     def stay(self) -> None:
         """Stop here if the process is about to end."""
@@ -142,3 +170,14 @@ class _ExitHandler:
 
 
 exit_handler = _ExitHandler()
+
+
+def at_fatal_signal(cleanup: Callable[[], object]) -> Callable[[], None]:
+    """Call `cleanup` before SIGTERM or SIGHUP ends this process; return what unregisters it.
+
+    Cleanups run in another thread, the latest first, even if one fails. All clients have left
+    their controllers by then, so a cleanup must not wait for an answer to one. Nothing is
+    called in forks, or if the program handles the signal. Only the main thread can install the
+    handler, by this call or by opening a client.
+    """
+    return exit_handler.add_cleanup(cleanup)
