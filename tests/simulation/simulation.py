@@ -415,10 +415,21 @@ class Simulation:
         log = self.log if self.keeps_history else None
         scheduler, watch = self.controllers.scheduler, self.controllers.watch
         given_up = [*watch.breaches, *left_reserved(scheduler), *self._given_up_for_nothing()]
+        given_up += self.misrecorded_engines()
         if self.controllers.crashes_s:
             return [*given_up, *self.contract().broken()]
         promises = Promises(self.clients, self.witness, self.controllers.watch, log)
         return [*given_up, *promises.broken(), *self._broken_rules()]
+
+    def misrecorded_engines(self) -> Iterator[str]:
+        """Yield each engine that is dead although the history expects it, or the reverse."""
+        if self._was_store_lost or self.controllers.is_forgetful:
+            return
+        present = {engine.session_id for engine in self._store.engines()[0]}
+        for engine in self.engines:
+            if engine.is_alive != (engine.session_id in present):
+                state = "alive" if engine.is_alive else "dead"
+                yield f"{engine.name} is {state}, but not according to the history"
 
     def _given_up_for_nothing(self) -> Iterator[str]:
         """Yield engines that were given up, live, and were never out of reach."""

@@ -145,3 +145,39 @@ def test_a_late_report_saves_the_tasks_that_are_still_held(cluster):
     cluster.advance(1.0)
     slow.thaw()
     assert outcome(cluster, task_id) == ("ok", 1)
+
+
+def restart_with_a_late_result(cluster, engine, *others):
+    """Let a result that is delivered and stored arrive again after its client has returned."""
+    submit(cluster, SimWork(1, 1.0))
+    cluster.network.cut(engine.name, up=False, down=True)  # so it keeps its result
+    cluster.advance(1.0)
+    late = cluster.supervisors[0], engine
+    for process in late:
+        process.freeze()
+    restart(cluster, *others)
+    cluster.advance(2.0)
+    cluster.network.heal(engine.name)
+    for process in late:
+        process.thaw()
+    cluster.advance(3.0)
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_a_dead_engine_fails_no_later_task(cluster, has_returned):
+    engine = start_engine(cluster, HERE)
+    restart_with_a_late_result(cluster, engine, *([] if has_returned else [engine]))
+    engine.die("it was killed")
+    cluster.advance(1.0)
+    mistakes = [*cluster.misrecorded_engines()]
+    cluster.supervisors[0].die("it was killed")
+    task_id = submit(cluster, SHORT)
+    restart(cluster)
+    assert (outcome(cluster, task_id), mistakes) == (("ok", 1), [])
+
+
+def test_a_late_result_is_acknowledged_if_its_client_has_returned(cluster):
+    engine = start_engine(cluster, HERE)
+    restart_with_a_late_result(cluster, engine)
+    cluster.close()
+    assert engine.is_idle

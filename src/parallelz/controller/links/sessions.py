@@ -203,6 +203,10 @@ class Sessions:
         session = self.by_id.get(SessionId(session_id))
         return session is not None and session.bulk.routing_id is not None
 
+    def has_departed(self, session_id: SessionId) -> bool:
+        """Return whether a peer has left, and would be refused if it returned."""
+        return session_id in self._departed
+
     def refusal_reason(self, hello: Hello, line: Line) -> str | None:
         """Return why this peer must be refused; None if it may join."""
         if hello.version != PROTOCOL_VERSION:
@@ -227,7 +231,7 @@ class Sessions:
             return f"its session is that of a {known.role}"
         if known is not None and known.secret not in (None, hello.secret):
             return "its session is that of another process"
-        if hello.session_id in self._departed:
+        if self.has_departed(hello.session_id):
             return DEPARTED.format(self._departed[hello.session_id])
         return None
 

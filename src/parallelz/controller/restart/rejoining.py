@@ -6,7 +6,8 @@ handles any of that, it looks up in the history which of these tasks have ended,
 runs a second time.
 
 A result may arrive before the client has sent its task again. Such *strays* are kept until
-then.
+then. A stray that arrives after its client has returned is from a task that had ended, and must
+not wait: it would delay acknowledgements to its engine, and the record of that engine's loss.
 """
 
 from __future__ import annotations
@@ -461,16 +462,29 @@ class Rejoining:
             kept_back, self._kept_back = self._kept_back, []
             for stray in kept_back:
                 self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
+        claiming = self._scheduler.recovery.claiming_clients()
+        for session_id in filter(self._has_sent_everything, claiming):
+            self._stop_awaiting(session_id, now_s)  # an engine has reported after this client
         self._losses.check_timers(now_s, awaits_clients=self.is_open or bool(self._resumes))
         if self._until_s is None or now_s < self._until_s:
             return
         self._until_s = None
-        claiming = self._scheduler.recovery.claiming_clients()
         absent = {*self._strays, *self._missing, *claiming}
         for session_id in absent - self._resumes.keys():
-            self._give_up_missing(session_id, now_s)
-            self._drop_strays(session_id)
-            self._tasks.handle(ClientReturned(session_id), session_id, now_s)
+            self._stop_awaiting(session_id, now_s)
+
+    def _has_sent_everything(self, client: SessionId) -> bool:
+        """Return whether a client is known to send no more tasks from before the restart."""
+        session = self._sessions.by_id.get(client)
+        if session is None:
+            return self._sessions.has_departed(client)
+        return not (session.may_report or session.is_returning or client in self._resumes)
+
+    def _stop_awaiting(self, client: SessionId, now_s: float) -> None:
+        """Release everything that waits for a client to send its tasks again."""
+        self._give_up_missing(client, now_s)
+        self._drop_strays(client)
+        self._tasks.handle(ClientReturned(client), client, now_s)
 
 
 def _without_arguments(task: RestoredTask) -> RestoredTask:
