@@ -225,6 +225,10 @@ class CachedCalls:
             write_safely("stderr", f"{text}\n")
         elif self._count and (changes := self._reasons.changes or self._first_change):
             write_safely("stderr", f"{text}: {changes}\n")
+        elif self._count and self._reasons.is_known:
+            moved = " or at other positions" if self._streams is not None else ""
+            cause = f"the function is unchanged, but all items are new{moved}"
+            write_safely("stderr", f"{text}: {cause}\n")
         self._found_count = self._count = 0
 
     def _place(self, call: Call) -> TaskRef:
@@ -243,10 +247,11 @@ class CachedCalls:
                         missing.append(_Miss(len(are_hits), call, key, context, each))
                     are_hits.append(not isinstance(each, str))
         if hits.count and self._are_versions_assumed:
+            is_for_one_call = self._connection.linter.is_for_one_call
+            advice = "" if is_for_one_call else ": call rc.wait_for_engines(1) first"
             self._use.warn_once(
                 f"no engine has joined yet, so the cache returns results of {self._name} for"
-                " your program's versions of packages. The engines may have others: call"
-                " rc.wait_for_engines(1) first",
+                f" your program's versions of packages. The engines may have others{advice}",
                 CorrectnessWarning,
             )
         self._warn_of_program()
@@ -342,14 +347,14 @@ class _MissReasons:
     """Explains why results were not in the cache. It keeps none of the user's data alive."""
 
     def __init__(self, cache: Cache, name: str, keys: CallKeys, *, is_known: bool) -> None:
-        self._cache, self._name, self._is_known = cache, name, is_known
+        self._cache, self._name, self.is_known = cache, name, is_known
         self._digest, self._parts = keys.digest, keys.parts
         self.of_tasks: dict[int, str] = {}  # by the number of a task: a file that has changed
 
     @functools.cached_property
     def changes(self) -> str:
         """How the function differs from its most similar state in the cache, if it does."""
-        if self._is_known:
+        if self.is_known:
             return ""
         now = {label: digest.hex() for label, digest in self._parts.items()}
         earlier = self._cache.other_states(self._name, self._digest)
@@ -361,7 +366,7 @@ class _MissReasons:
     def reason_for(self, number: int) -> str:
         if number in self.of_tasks:
             return self.of_tasks[number]
-        if not self._is_known:
+        if not self.is_known:
             return self.changes or f"the cache had no results of {self._name}"
         text = f"{self._name} is unchanged, but had not succeeded with these arguments"
         return text + (" at this index" if "the seed" in self._parts else "")

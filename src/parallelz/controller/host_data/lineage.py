@@ -156,7 +156,7 @@ class Lineage:
             self._warned[client].add(loss)
             text = (
                 f"the result of task {task_id} {loss}, so the task runs again when an engine"
-                " can take it. The same may happen to other results; `rc.why` tells you more"
+                " can take it. The same may happen to other results"
             )
             client.control.put(Notice(text))
 
