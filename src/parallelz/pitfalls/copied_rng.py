@@ -22,9 +22,9 @@ from types import (
 )
 from typing import Any, NamedTuple
 
-from parallelz.pitfalls.module_values import ModuleValue
+from parallelz.pitfalls.module_values import ModuleValue, values_read_by
 from parallelz.serialize.by_value.pickler import PickledFunction, contents_of_cells
-from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts
+from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts, used_by
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
@@ -40,6 +40,7 @@ _SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"
 
 _ANY_ATTRIBUTE = frozenset(["getattr", "vars", "__dict__", "attrgetter", "methodcaller"])
 _IMPLICIT = frozenset(["__call__", "__getitem__", "__iter__", "__next__", "__enter__"])
+_SEEDING = frozenset(["seed", "manual_seed", "set_state", "setstate", "bit_generator"])
 _RANDOM_ENTROPY_MIN = 2**64  # without a seed, numpy uses 128 random bits
 _RANDOM_SEED_MIN = 2**48
 
@@ -62,10 +63,10 @@ def check_pickled(pickled: PickledFunction) -> Iterator[str]:
     """Do `check_values` for the closure, the defaults and the globals of a function."""
     function, _, names, _ = pickled
     copied = {name: function.__globals__.get(name) for name in names}
-    return check_values(function.__name__, _values_of(function) | copied, function)
+    return check_values(function.__name__, values_of(function) | copied, function)
 
 
-def _values_of(function: FunctionType) -> dict[str, object]:
+def values_of(function: FunctionType) -> dict[str, object]:
     """Return the contents of a function's cells and its defaults, by name."""
     names = function.__code__.co_freevars
     values = {names[number]: value for number, value in contents_of_cells(function).items()}
@@ -156,7 +157,7 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
             sampler = value
         if len(attributes) >= _DEPTH_MAX and sampler is None:
             continue
-        for attribute, inner in _attributes_of(value).items():
+        for attribute, inner in attributes_of(value).items():
             if id(inner) in seen or len(seen) >= _OBJECTS_MAX:
                 continue
             seen.add(id(inner))
@@ -168,7 +169,7 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
                 waiting.append(_Path(Found(name, inner, sampler), holders, attributes))
 
 
-def _attributes_of(value: object) -> dict[str, object]:
+def attributes_of(value: object) -> dict[str, object]:
     """Return an object's attributes, or a dict's named items, without running its code."""
     if type(value) is dict:
         items = list(value.items()) if len(value) <= _KEYS_MAX else ()
@@ -211,7 +212,7 @@ def _is_reached(path: _Path, function: object) -> bool:
     words = _words_used(function, path.holders)
     first = path.holders[0]
     members = {name for kind in type(first).__mro__[:-1] for name in vars(kind)}
-    is_only_passed_on = words.isdisjoint(members | _attributes_of(first).keys())
+    is_only_passed_on = words.isdisjoint(members | attributes_of(first).keys())
     if is_only_passed_on or (is_all_own and words & _ANY_ATTRIBUTE):
         return is_sampler or is_all_own
     return all(
@@ -248,7 +249,7 @@ def held_by(function: object) -> dict[str, object]:
     return {"self": getattr(function, "__self__", function)}
 
 
-# -- generators that the user's modules create with a fixed seed -----------------------
+# -- generators that the user's modules create -----------------------------------------
 
 
 def check_module_values(function_name: str, values: Iterable[ModuleValue]) -> Iterator[str]:
@@ -266,6 +267,32 @@ def check_module_values(function_name: str, values: Iterable[ModuleValue]) -> It
                 " makes from a fixed seed. Each engine does so when it imports the module, so"
                 f" all draw the same numbers. {advice_for(generator)}"
             )
+
+
+def check_unseeded_in_modules(function: object, *, are_forks: bool) -> Iterator[str]:
+    """Yield warnings about generators of modules that have no seed, for forks or with seed=."""
+    for module, name, value, _ in values_read_by(function):
+        if not is_copied_generator(value) or _is_seeded(value) or _is_renewed(name, function):
+            continue
+        effect = (
+            "Each worker has a copy of it, so all draw the same numbers"
+            if are_forks
+            else "seed= does not reach it, so its numbers will not repeat"
+        )
+        yield (
+            f"the function uses the random generator '{module}.{name}', which its module makes"
+            f" without a seed. {effect}. {advice_for(value)}"
+        )
+
+
+def _is_renewed(name: str, function: object) -> bool:
+    """Return whether a function or its helpers may replace or seed the generator `name`."""
+    name = name.rpartition(".")[2]
+    return any(
+        name in facts.bound | facts.bound_attributes
+        or (name in facts.words and facts.words & _SEEDING)
+        for facts in (facts_of(each.__code__) for each in functions_in(function, used_by))
+    )
 
 
 def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of any library

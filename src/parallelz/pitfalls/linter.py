@@ -5,8 +5,9 @@ Nothing here raises an error of its own, unless the user's filters turn a warnin
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, islice
 from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
@@ -21,6 +22,7 @@ from parallelz.pitfalls.surroundings import Surroundings, parts_set_by, parts_se
 from parallelz.pitfalls.watched_variables import WatchedVariables
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.pickler import PickledFunction, pickled_functions
+from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.lazy_input.passive import is_passive
@@ -30,7 +32,7 @@ from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.unsharing.resources import ProgramResources
-from parallelz.warning_categories import CorrectnessWarning
+from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
 if TYPE_CHECKING:
     from parallelz.pitfalls.reused_modules import ReusedModules
@@ -40,6 +42,8 @@ Args = TypeVarTuple("Args")
 
 LOOKS_PER_S = 100
 """Further calls within a second do not look at the program's directory and environment."""
+
+ROWS_MAX = 20  # the first items of a map, which are searched for sets
 
 
 class Linter:
@@ -60,6 +64,7 @@ class Linter:
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
         self._looks_left, self._renewal_s = 0, 0.0
+        self._awaiting_items: object = None  # the function of a map whose input is lazy
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
         """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
@@ -91,6 +96,35 @@ class Linter:
             yield from copied_rng.check_values(name, copied_rng.held_by(function), function)
             values = list(values_read_by(function)) if user_modules.current().sources else []
         yield from self._modules.check(function, definition.digest, values)
+
+    def check_map(
+        self,
+        function: object,
+        sequences: Sequence[Iterable[object]],
+        *,
+        is_seeded: bool,
+        are_forks: bool,
+    ) -> None:
+        """Check whether the random numbers of a map differ between items, and repeat."""
+        # Elsewhere, an initializer or a direct call may have replaced the generators.
+        if self.is_for_one_call and (is_seeded or are_forks):
+            check = partial(copied_rng.check_unseeded_in_modules, are_forks=are_forks)
+            _warn(dict.fromkeys(findings_of(check, function)))
+        self._awaiting_items = None
+        if not (is_seeded and are_forks):
+            return
+        if all(type(each) in (list, tuple, range) for each in sequences):
+            self._check_sets(function, zip(*sequences, strict=False))
+        elif not self._check_sets(function, ()):
+            self._awaiting_items = function
+
+    def _check_sets(self, function: object, rows: Iterable[Sequence[object]]) -> bool:
+        """Check whether seeded forks depend on the order of sets; return whether they may."""
+        from parallelz.pitfalls import set_order  # few programs need it
+
+        texts = findings_of(set_order.check, function, [*islice(rows, ROWS_MAX)])
+        _warn(texts)
+        return bool(texts)
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float
@@ -130,6 +164,9 @@ class Linter:
         self, name: str, calls: Sequence[Call], copies_count: int = 1, function: object = None
     ) -> None:
         """Check the arguments of calls that were just pickled; see `SentGenerators.check`."""
+        if self._awaiting_items is not None:
+            mapped, self._awaiting_items = self._awaiting_items, None
+            self._check_sets(mapped, (args for _, args, _ in calls))
         if copied_generators:
             copied_generators.clear()
             _warn(findings_of(self._generators.check, name, calls, copies_count, function))
@@ -155,6 +192,17 @@ def check_open_files(function: object, resources: ProgramResources | None) -> No
     _warn(dict.fromkeys(findings_of(program_objects.check_files, function, files)))
     if resources and (lost := {each.fd for each in resources.connections}):
         _warn(findings_of(program_objects.check_connections, function, lost))
+
+
+def check_cached_chunks(function: object) -> None:
+    """Check the function of a map that has a cache, and was given a `chunksize`."""
+    if any(findings_of(lambda: map(inspect.iscoroutinefunction, walk(function)))):
+        warn_user(
+            "chunksize has no effect with cache=, so each worker awaits only one coroutine at a"
+            " time. To await many together, map over lists of items, and use asyncio.gather in"
+            " the function",
+            PerformanceWarning,
+        )
 
 
 def check_results(function: object, results: Iterable[object]) -> None:

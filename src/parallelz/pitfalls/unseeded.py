@@ -66,7 +66,15 @@ def _will_be_seeded(frame: FrameType) -> bool:
     )
 
 
+def _sets_state(frame: FrameType) -> bool:
+    """Return whether the function that creates a generator also replaces its state."""
+    names = {*frame.f_code.co_names}
+    return bool(names & {"set_state", "setstate"}) or names >= {"bit_generator", "state"}
+
+
 def _check_creator(frame: FrameType | None) -> Iterator[str]:
+    if frame is not None and _sets_state(frame):
+        return
     place = ""
     while frame is not None and not frame.f_code.co_filename.startswith(PACKAGE_DIR):
         file = frame.f_code.co_filename

@@ -85,7 +85,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.pitfalls.linter import watching_variables
+from parallelz.pitfalls.linter import check_cached_chunks, watching_variables
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.tags import TagValue
 from parallelz.serialize.functions.definitions import builtin_task, named_definition
@@ -499,6 +499,7 @@ class View(ABC):
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
+        view._check_pitfalls(f, sequences, size)
         how = MapOptions(
             ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
         )
@@ -528,6 +529,17 @@ class View(ABC):
         if label is not None or seed is not None:
             count = len(sequences) + (self.bound if bound is None else bound)
             check_keywords(f, count, {"label": label, "seed": seed})
+
+    def _check_pitfalls(
+        self, f: UserFunction, sequences: Columns, chunksize: SupportsIndex | None
+    ) -> None:
+        is_seeded = self._streams is not None
+        are_forks = self._connection.definitions.heritage is not None
+        self._connection.linter.check_map(
+            f, sequences, is_seeded=is_seeded, are_forks=are_forks
+        )
+        if self._cache is not None and chunksize not in (None, 1):
+            check_cached_chunks(f)
 
     @abstractmethod
     def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
@@ -770,6 +782,7 @@ class View(ABC):
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, cache=cache)
         limit = limit_of(max_outstanding, self.__len__)
+        view._check_pitfalls(f, sequences, chunksize)
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
