@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from helpers_processes import words_of
 from helpers_shell import TIMEOUT_S, Shell, read_until
 
+from parallelz.cli import ipenginez
 from parallelz.client.client import Client
 from parallelz.protocol.connection import Heartbeat
 from parallelz.settings import connection_file
@@ -76,6 +79,7 @@ def test_a_broken_file_starts_nothing_and_does_not_keep_a_cluster_from_being_sto
     [
         ("ipclusterz start --Cluster.m=2", "section Cluster has no option 'm'"),
         ("ipcontrollerz --Slurm.queue=x", "ipcontrollerz does not know it, but ipclusterz"),
+        ("ipenginez --Cluster.n=2", "ipenginez does not know it, but ipclusterz"),
         ("ipenginez --Engine.n=0", "must be a whole number, 1 or more"),
         ("ipclusterz stop --Cluster.n=2", "has no meaning here"),
     ],
@@ -98,6 +102,16 @@ def test_a_controller_and_engines_alone_are_as_configured(shell: Shell) -> None:
             assert not (shell.profile_dir / "parallelz.sqlite").exists()
             engines.terminate()
         controller.terminate()
+
+
+def test_engines_alone_get_their_time_to_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    arguments: list[str] = []
+    monkeypatch.setattr("parallelz.engine.process.main", arguments.extend)
+    monkeypatch.setattr("parallelz.system.output.streams.outlive_readers", bool)
+    ipenginez.main([f"--profile-dir={tmp_path}", "--Cluster.stop_grace_s=40"])
+    assert '"stop_grace_s":40.0' in " ".join(arguments)
 
 
 def test_create_writes_commented_files_and_keeps_those_there(shell: Shell) -> None:

@@ -99,7 +99,8 @@ def run(args: argparse.Namespace) -> int:
     if args.file and not file.exists():
         print(f"ipenginez: there is no connection file {file}", file=sys.stderr)
         return common.FAILED
-    section = IpenginezOptions(**configured.read(args).get("Engine", {}))
+    sections = configured.read(args)
+    section = IpenginezOptions(**sections.get("Engine", {}), **sections.get("Cluster", {}))
     options = changed(section, vars(args))
     if not file.exists():
         wait = f"{options.file_wait_s:g} s"

@@ -126,10 +126,13 @@ def _find(section: str, option: str, command: Command, complain: Complain) -> ob
         hint = nearest(option, sorted(traits))
     else:
         what, hint = f"there is no section {section!r}", nearest(section, classes)
-        if section in classes_of("ipclusterz"):
-            hint = f"{command} does not know it, but ipclusterz does"
+    whole = classes_of("ipclusterz").get(section)
+    if whole and (section not in classes or option in whole.class_traits(config=True)):
+        hint = f"{command} does not know it, but ipclusterz does"
     if today := current_name(section, option):
-        where = "" if today.partition(".")[0] in classes else ", in ipclusterz_config.py"
+        home = today.partition(".")[0]
+        is_known = home in classes and (home, command) != ("Cluster", "ipenginez")
+        where = "" if is_known else ", in ipclusterz_config.py"
         hint = f"use {today} instead{where}"
     complain(section, option, f"{what}; {hint}")
     return None

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping
-from typing import Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
+from parallelz import settings
 from parallelz.controller import options
 from parallelz.engine.options import IpenginezOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.names import ClusterOptions
-from parallelz.options.option import options_of
+from parallelz.options.option import Option, options_of
+from parallelz.options.values import to_seconds
 
 Command = Literal["ipclusterz", "ipcontrollerz", "ipenginez"]
 
@@ -27,6 +29,15 @@ Sections = Mapping[str, type[msgspec.Struct]]
 ENGINE_SECTIONS: Sections = {"Engine": IpenginezOptions}
 SECTIONS: Sections = {"Cluster": ClusterOptions, **options.SECTIONS, **ENGINE_SECTIONS}
 """All sections except those of launchers."""
+
+
+class StopOptions(msgspec.Struct, frozen=True):
+    """The options of a cluster that also apply to ipenginez."""
+
+    stop_grace_s: Annotated[
+        float,
+        Option("seconds that the engines get to stop; a single one gets 3 s less", to_seconds),
+    ] = settings.STOP_GRACE_S
 
 
 @functools.cache
@@ -58,7 +69,7 @@ def sections_of(command: Command) -> Sections:
         case "ipcontrollerz":
             return options.SECTIONS
         case "ipenginez":
-            return ENGINE_SECTIONS
+            return {**ENGINE_SECTIONS, "Cluster": StopOptions}
         case "ipclusterz":
             # Not at the top: it imports all launchers.
             from parallelz.launch.launcher import launcher_sections
