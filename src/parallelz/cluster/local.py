@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from parallelz import settings
+from parallelz.cluster.idle_nodes import mention_idle_nodes
 from parallelz.cluster.scaling import waiting
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.preloading.choice import with_program_libraries
@@ -101,6 +102,7 @@ class LocalControl:
         self.fork: Fork | None = None
         self.connections: list[Connection] = []
         self._may_rename = cluster_id is None
+        self._directory = ""
         self._connect = connect
         self._at_exit = at_exit
         self._arguments = arguments
@@ -205,12 +207,14 @@ class LocalControl:
 
     def start_cluster(self, n: int | None) -> None:
         """Start the controller and engines. After a failure, the caller must stop the rest."""
-
+        self._note_directory()
         count = self.engine_count(n)
         config, most = self.config, max(count, self._count_max or 0)
         check_request(
             self._place(), most, config.engine, config.cluster.engines, config.engine_launcher
         )
+        if config.cluster.engines == "local":
+            mention_idle_nodes()
         if not count:  # the user may be gone when the first job is submitted
             from parallelz.cluster.scaling.autoscaler import check_jobs
 
@@ -255,6 +259,7 @@ class LocalControl:
         options = with_program_libraries(options, self.engine_timeout)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
+        self._note_directory()
         place = self._place()
         count = self.engine_count(n, options) or named("n", to_count, 1 if n is None else n)
         set_id = self._engine_sets.launch(
@@ -314,6 +319,7 @@ class LocalControl:
             cluster_file.release(self.profile_dir, self.cluster_id, socket_dir=self.socket_dir)
             _started.pop(self.socket_dir, None)
             self.socket_dir = ""
+        self._directory = ""
         if watcher is not None and watcher.pid != os.getpid():
             LocalWatcher(self._place(), "watcher", {}).wait_for_exit(watcher)
         atexit.unregister(self._at_exit)
@@ -478,10 +484,20 @@ class LocalControl:
             self._scaling.stop()
             self._scaling = None
 
+    def _note_directory(self) -> None:
+        """Make later engines work where the first ones do, even after `os.chdir`."""
+        with contextlib.suppress(OSError):  # it was deleted
+            self._directory = self._directory or os.getcwd()
+
     def _place(self) -> LaunchContext:
         parent_pid = os.getpid() if self.shutdown_atexit else None
         return LaunchContext(
-            self.profile_dir, self.cluster_id, parent_pid, self.socket_dir, self.fork
+            self.profile_dir,
+            self.cluster_id,
+            parent_pid,
+            self.socket_dir,
+            self.fork,
+            self._directory,
         )
 
     def _facts(self) -> ClusterFacts | None:

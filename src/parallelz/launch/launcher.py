@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import pkgutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -78,6 +79,11 @@ class LaunchContext(NamedTuple):
     parent_pid: int | None  # launched processes end with this one; None: they stay
     socket_dir: str = ""  # identifies the cluster, for its controller
     fork: Fork | None = None  # None: all local processes are started as programs
+    directory: str = ""  # where the program was when it first asked for engines
+
+    def working_directory(self) -> str | None:
+        """Return where all engines start; None if that is unknown, or no longer exists."""
+        return self.directory if self.directory and os.path.isdir(self.directory) else None
 
     def connection_file(self, role: settings.ConnectionRole) -> Path:
         """Return the path of the cluster's connection file for a role."""

@@ -23,6 +23,7 @@ from parallelz.launch.batch.slurm import SlurmEngines
 from parallelz.launch.launcher import engines_command
 from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option
+from parallelz.system.machine.cores import job_wide_threads
 from parallelz.system.output.log_tee import last_lines
 from parallelz.system.processes.process_signals import SIGKILL
 
@@ -147,6 +148,7 @@ class SrunEngines(LocalEngines):
         )
         of_slurm = chosen_variables(os.environ, ("SLURM_*", "SRUN_*"))
         unset = [f"-u{name}" for name in without_variables(of_slurm, _KEPT_VARIABLES)]
+        unset += [f"-u{name}" for name in job_wide_threads(os.environ)]
         sizes = [f"--nodes={len(cores)}", f"--ntasks={len(cores)}"]
         if gpus and not any(re.match("--gres|--gpus|-G", each) for each in self._config.args):
             # Otherwise the step repeats the job's request, such as one GPU for each task.

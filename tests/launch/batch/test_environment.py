@@ -39,8 +39,8 @@ def test_a_module_does_not_count_as_loaded_without_its_variables() -> None:
 
 
 def test_all_but_our_secrets_is_inherited() -> None:
-    kept = "SCRATCH MY_TOKEN BASH_FUNC_module%% SLURM_ACCOUNT CUDA_VISIBLE_DEVICES PGHOST"
-    secrets = "PARALLELZ_DATABASE_URL PARALLELZ_PRIVATE_OPTIONS PGPASSWORD"
+    kept = "SCRATCH MY_TOKEN BASH_FUNC_module%% SLURM_ACCOUNT CUDA_VISIBLE_DEVICES PGPASSWORD"
+    secrets = "PARALLELZ_DATABASE_URL PARALLELZ_PRIVATE_OPTIONS"
     given = dict.fromkeys(f"{kept} {secrets}".split(), "x")
     assert [*inherited_variables(given)] == kept.split()
 

@@ -288,3 +288,41 @@ def test_signals_go_only_to_running_jobs_on_their_own_clusters(
     )
     BatchQueue(Slurm()).signal(["7", "7;gpu"], "USR1")
     assert (tmp_path / "signalled").read_text() == "--batch --signal=USR1 --clusters=gpu 7\n"
+
+
+def test_a_dry_run_refuses_a_misspelt_queue(programs: Programs) -> None:
+    programs.write(sbatch="echo 'sbatch: error: invalid partition specified: x' >&2; exit 1")
+    with pytest.raises(QueueError, match="invalid partition"):
+        BatchQueue(Slurm()).check_job("")
+
+
+@pytest.mark.parametrize(
+    ("said", "is_shown"),
+    [
+        ("allocation failure: Requested node configuration is not available", True),
+        ("Socket timed out on send/recv operation", False),
+        ("invalid flag --test-only", False),
+    ],
+)
+def test_a_dry_run_does_not_refuse_what_may_work(
+    programs: Programs, caplog: pytest.LogCaptureFixture, said: str, *, is_shown: bool
+) -> None:
+    programs.write(sbatch=f"echo '{said}' >&2; exit 1")
+    BatchQueue(Slurm()).check_job("")
+    assert (said in caplog.text) == is_shown
+
+
+def test_a_dry_run_gives_a_wrapper_no_script_to_submit(
+    programs: Programs, tmp_path: Path
+) -> None:
+    seen = tmp_path / "seen"
+    programs.write(sbatch=f'/bin/cat || printf "%s," "$@" >{seen}')
+    BatchQueue(Slurm()).check_job('#!/bin/sh\n\n#SBATCH -J "a b" # why\nwork\n#SBATCH -p late')
+    assert seen.read_text() == "--test-only,--wrap=true,-J,a b,"
+
+
+@pytest.mark.parametrize("chosen", ["", "below"])
+def test_a_job_works_where_its_cluster_was_started(tmp_path: Path, chosen: str) -> None:
+    place = LaunchContext(tmp_path, "", None, directory=str(tmp_path))
+    (script,) = PBSEngines(place, 1, launcher_options={"directory": chosen})._scripts()
+    assert f"cd {tmp_path / chosen} " in script

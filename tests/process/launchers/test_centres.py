@@ -111,18 +111,30 @@ def test_another_login_node_shows_and_stops_the_cluster(centre: Centre, slurm: S
 
 @pytest.mark.filterwarnings("ignore:there are no engines, because")
 def test_a_job_ends_after_its_work_and_a_refused_one_fails_it(
-    slurm: Slurm, here: dict[str, Any]
+    slurm: Slurm, here: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     options = {"launcher_options": {"resubmit_limit": 0}, "idle_timeout": 0.1}
     with Cluster(n=0, n_max=CPU_COUNT + 1, **options, **here) as rc:
         view = rc.load_balanced_view()
         assert view.apply_sync(os.getenv, "SLURM_JOB_ID")
         wait_until(lambda: not slurm.run("squeue", "-h"))
+    assert "may refuse" not in caplog.text
     options = {"launcher_options": {"resubmit_limit": 0, "memory": "1TB"}}
     with Cluster(n=0, n_max=1, **options, **here) as rc:
+        assert "sbatch may refuse" in caplog.text
         result = rc.load_balanced_view().apply_async(int)
         with pytest.raises(EngineError, match=r"(?s)refused: sbatch.*Raise nodes"):
             result.get(TIMEOUT_S)
+
+
+def test_a_misspelt_queue_is_refused_before_the_first_task(here: dict[str, Any]) -> None:
+    with pytest.raises(ClusterError, match="invalid partition"):
+        Cluster(n=0, n_max=1, launcher_options={"queue": "lnog"}, **here).start_cluster_sync()
+
+
+def test_a_queue_that_is_down_is_accepted(here: dict[str, Any]) -> None:
+    with Cluster(n=0, n_max=1, launcher_options={"queue": "closed"}, **here) as rc:
+        assert rc.ids == []
 
 
 def test_a_preempted_task_is_told_of_retries(here: dict[str, Any], tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import operator
 import subprocess
 import sys
@@ -32,6 +33,13 @@ def test_engines_come_for_each_wave_of_tasks_and_the_block_waits(tmp_path: Path)
         wait_until(rc, lambda: not rc.ids)
         last = view.apply_async(abs, -1)
     assert last.get(0) == 1
+
+
+@pytest.mark.filterwarnings("ignore:your program has changed")
+def test_later_engines_work_where_the_cluster_was_started(tmp_path: Path) -> None:
+    first = Path.cwd()
+    with Cluster(n=0, n_max=1, profile_dir=tmp_path) as rc, contextlib.chdir(tmp_path):
+        assert rc.load_balanced_view().apply_sync(Path.cwd) == first
 
 
 def test_tasks_fail_if_no_engine_can_start(tmp_path: Path) -> None:

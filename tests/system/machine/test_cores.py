@@ -97,6 +97,9 @@ def test_grid_engine_and_htcondor_name_the_cores_in_files(tmp_path):
     assert job_core_count({"_CONDOR_MACHINE_AD": str(tmp_path / "ad")}) == 2
 
 
+IN_SLURM = {"SLURM_JOB_ID": "7", "SLURM_CPUS_ON_NODE": "32"}
+
+
 @pytest.mark.parametrize(
     ("given", "openmp", "mkl"),
     [
@@ -106,8 +109,11 @@ def test_grid_engine_and_htcondor_name_the_cores_in_files(tmp_path):
         ({"MKL_NUM_THREADS": "2"}, "3", "2"),
         ({"PBS_JOBID": "7", "NCPUS": "32", "OMP_NUM_THREADS": "32"}, "3", "3"),
         ({"PBS_JOBID": "7", "NCPUS": "32", "OMP_NUM_THREADS": "2"}, "2", "2"),
+        ({**IN_SLURM, "OMP_NUM_THREADS": "32"}, "3", "3"),
+        ({**IN_SLURM, "SLURM_CPUS_PER_TASK": "16", "OMP_NUM_THREADS": "16"}, "3", "3"),
+        ({**IN_SLURM, "SLURM_CPUS_PER_TASK": "1", "OMP_NUM_THREADS": "1"}, "1", "1"),
     ],
 )
-def test_the_variables_of_the_user_win_but_not_those_of_pbs(given, openmp, mkl):
+def test_the_variables_of_the_user_win_but_not_those_of_a_whole_job(given, openmp, mkl):
     variables = thread_variables(3, given)
     assert (variables["OMP_NUM_THREADS"], variables["MKL_NUM_THREADS"]) == (openmp, mkl)

@@ -47,7 +47,7 @@ from parallelz.system.output.streams import redirect
 from parallelz.system.processes import children, descendants, forks
 from parallelz.system.processes.commands import module_command
 from parallelz.system.processes.descendants import ProcessTree
-from parallelz.system.processes.forks import flush_streams
+from parallelz.system.processes.forks import USER_SIGNALS, flush_streams
 from parallelz.system.processes.parenthood import lifeline_for_child
 from parallelz.system.processes.process_groups import lead_group
 from parallelz.system.processes.process_signals import SIGCHLD, SIGKILL, send_signal
@@ -268,7 +268,8 @@ def become_engine(
     """Run an engine in a process that has just been forked, and exit."""
     code = 1
     try:
-        for number in (SIGCHLD, signal.SIGTERM, *PASSED_ON):
+        inherited = () if inheriting.program is None else USER_SIGNALS
+        for number in {SIGCHLD, signal.SIGTERM, *PASSED_ON}.difference(inherited):
             signal.signal(number, signal.SIG_DFL)  # until the engine installs its own
         os.environ.update(slot.variables)
         draw_other_numbers()

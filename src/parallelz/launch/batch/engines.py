@@ -170,8 +170,9 @@ class BatchJobs(Launcher):
     def check_start(self) -> None:
         """Raise the errors of `start` that show without submitting a job."""
         check_variables(self._private_variables())
-        self._scripts()
+        scripts = self._scripts()
         self.queue.check_program()
+        self.queue.check_job(scripts[0])
 
     def _submit(self, number: int, script: str) -> str:
         (self._log_dir / f"job-{number}").mkdir(parents=True, exist_ok=True)

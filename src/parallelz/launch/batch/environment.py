@@ -62,7 +62,7 @@ _SECRET = re.compile(
 
 def inherited_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return all variables except our secrets, and those of an enclosing job."""
-    ours = chosen_variables(environ, ("PARALLELZ_*", *DATABASE_VARIABLES))
+    ours = chosen_variables(environ, ("PARALLELZ_*",))
     left_out = [*_OF_ONE_JOB, *filter(_SECRET.search, ours)]
     if any(name in environ for name in _JOB_MARKS):
         left_out += without_variables(chosen_variables(environ, _SET_IN_JOBS), _SETTINGS)

@@ -197,6 +197,13 @@ def request_of(options: JobOptions, name: str, log: Path, count: int) -> Request
     )
 
 
+def _directory(chosen: str, place: LaunchContext) -> str:
+    """Return where a job works, whichever directory it is submitted from."""
+    if chosen.startswith(("/", "~")):
+        return chosen
+    return str(Path(place.working_directory() or Path.cwd(), chosen))
+
+
 def script_of(
     system: BatchSystem,
     options: BatchOptions | BatchControllerOptions,
@@ -219,7 +226,7 @@ def script_of(
         command[1:],
         python=options.python,
         setup=options.setup,
-        directory=options.directory or str(Path.cwd()),
+        directory=_directory(options.directory, place),
         is_job=True,
     )
     if variables:

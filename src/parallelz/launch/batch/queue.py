@@ -47,6 +47,9 @@ UNSEEN = "no longer knows it"
 
 # Errors of submissions that the system may have received, but has not answered.
 _UNANSWERED = re.compile(r"timed out|timeout|did not end within|zero bytes", re.IGNORECASE)
+# Errors of a dry run: those that no waiting cures, and other refusals of the job itself.
+_PERMANENT = re.compile(r"invalid (partition|account|qos|feature|generic)", re.IGNORECASE)
+_REFUSED = "allocation failure"
 
 
 class QueueError(ClusterError):
@@ -174,6 +177,36 @@ class BatchQueue:
         if shutil.which(self.system.submit[0]) is None:
             raise self._missing(self.system.submit[0])
 
+    def check_job(self, script: str) -> None:
+        """Raise QueueError if a dry run shows that the system will never accept a job.
+
+        Other refusals cause a warning, because a dry run also fails while nodes are down.
+        """
+        if not (command := self.system.dry_run_command(script)):
+            return
+        # A site's wrapper may ignore options, so it must find no script that it could submit.
+        without_input = ["/bin/sh", "-c", 'exec "$@" 0>/dev/null', "sh", *command]
+        try:
+            done = self._done(without_input, environment=self._job_environment(script))
+        except QueueError:  # the system may answer later
+            return
+        said = done.stderr.strip() if done.returncode else ""
+        text = f"the jobs of this cluster: {said}\n{self.system.advice(said)}".rstrip()
+        if _PERMANENT.search(said):
+            raise QueueError(f"{command[0]} refuses {text}")
+        if _REFUSED in said:
+            logger.warning("! %s may refuse %s", command[0], text)
+
+    def _job_environment(self, script: str) -> dict[str, str] | None:
+        """Return the variables with which to submit a job; None: those of any command."""
+        if not self.system.copies_environment:
+            return None
+        choose = inherited_variables if self.system.hides_environment else public_variables
+        environment = choose(os.environ)
+        for name in self.system.overriding_variables(script):
+            environment.pop(name, None)
+        return environment
+
     def _missing(self, program: str) -> QueueError:
         return QueueError(
             f"there is no program {program!r} on this host: start the cluster on one"
@@ -207,13 +240,7 @@ class BatchQueue:
         with self._changed:  # also prevents submissions by other threads
             time.sleep(max(self._submitted_s + SUBMIT_PERIOD_S - time.monotonic(), 0.0))
             self._submitted_s = time.monotonic()
-        command = self.system.submit
-        environment = None
-        if self.system.copies_environment:
-            choose = inherited_variables if self.system.hides_environment else public_variables
-            environment = choose(os.environ)
-            for name in self.system.overriding_variables(script):
-                environment.pop(name, None)
+        command, environment = self.system.submit, self._job_environment(script)
         try:
             if self.system.reads_stdin:
                 output = self.run(command, script=script, environment=environment)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 from collections.abc import Sequence
+from itertools import takewhile
 
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
@@ -104,6 +106,18 @@ class Slurm(BatchSystem):
         if any(name.startswith("BASH_FUNC_") for name in os.environ):
             return script.replace("/bin/sh", "/usr/bin/env bash", 1)
         return script
+
+    def dry_run_command(self, script: str) -> list[str]:
+        """Return a command that checks the directives of a job; [] if they cannot be parsed."""
+        head = takewhile(lambda line: line.lstrip()[:1] in ("", "#"), script.splitlines())
+        lines = [
+            each.removeprefix(self.prefix) for each in head if each.startswith(self.prefix)
+        ]
+        try:
+            options = shlex.split("\n".join(lines), comments=True)
+        except ValueError:
+            return []
+        return ["sbatch", "--test-only", "--wrap=true", *options]
 
     def advice(self, refusal: str) -> str:
         """Return advice for a job that no node can hold, or ""."""

@@ -90,6 +90,10 @@ class JobSystem(ABC):
     numbers_by_host = False
     """Whether each submit host numbers its own jobs, so that equal ids are common."""
 
+    def dry_run_command(self, script: str) -> list[str]:
+        """Return a command that checks the directives of a job; [] if there is none."""
+        return []
+
     def job_id(self, output: str) -> str | None:
         """Return the job id from the output of a submission, or None."""
         told = [re.fullmatch(self.submitted, line.strip()) for line in output.splitlines()]

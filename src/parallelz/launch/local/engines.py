@@ -35,7 +35,7 @@ from parallelz.launch.launcher import (
     describe_end,
     engines_command,
 )
-from parallelz.options.option import as_variables
+from parallelz.options.option import as_flags, as_variables
 from parallelz.system.backoff import Backoff
 from parallelz.system.files import open_fd
 from parallelz.system.machine.cores import usable_core_count
@@ -151,6 +151,7 @@ class LocalProcess(Launcher):
                 variables=self._private_variables(),
                 files=pass_fds,
                 apart="session",
+                directory=self._place.working_directory(),
             )
         try:
             self.pid, self._started = process.pid, process_started(process.pid)
@@ -309,7 +310,11 @@ class LocalEngines(EngineSet, LocalProcess):
         return as_variables(self.options) | hash_seed_variables()
 
     def _fork(self, fork: Fork, command: Sequence[str], log: int, fds: Sequence[int]) -> int:
-        return fork.supervisor(arguments_of(command), log, self._private_variables(), self.n)
+        arguments = [
+            *arguments_of(command),
+            *as_flags(directory=self._place.working_directory()),
+        ]
+        return fork.supervisor(arguments, log, self._private_variables(), self.n)
 
     def _command(self, log_dir: str) -> list[str]:
         # The connection file exists, unless the cluster was stopped already.

@@ -133,15 +133,25 @@ def _number(text: str, after: str = "") -> int:
     return int(found[1]) if found else 0
 
 
+def job_wide_threads(environ: Mapping[str, str]) -> set[str]:
+    """Return the `THREAD_VARIABLES` that give one process the cores of the enclosing job.
+
+    PBS and HTCondor set them so, and so do the usual job scripts of other systems.
+    """
+    if not job_name(environ):
+        return set()
+    texts = {str(job_core_count(environ))}
+    if (per_task := environ.get("SLURM_CPUS_PER_TASK", "1")) != "1":
+        texts.add(per_task)
+    return {name for name in THREAD_VARIABLES if environ.get(name) in texts}
+
+
 def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
     """Return the variables for the threads of numerical libraries; those in `given` win.
 
-    PBS and HTCondor set some of them to the cores of the whole job. That is not the user's
-    choice for each engine, so it does not count.
+    The `job_wide_threads` are not the user's choice for each engine, so they do not count.
     """
-    if "PBS_JOBID" in given or "_CONDOR_MACHINE_AD" in given:
-        whole_job = str(job_core_count(given))
-        given = {name: text for name, text in given.items() if text != whole_job}
+    given = {name: given[name] for name in given.keys() - job_wide_threads(given)}
     text = given.get(THREAD_VARIABLES[0], "").partition(",")[0]  # only OpenMP has lists
     return {name: given.get(name) or text or str(count) for name in THREAD_VARIABLES}
 
@@ -159,7 +169,8 @@ def limit_loaded_libraries(wanted_count: int, share_count: int) -> None:
     """
     if sys.platform != "linux":  # only forks need this
         return
-    if not wanted_count and any(map(os.environ.get, THREAD_VARIABLES[:3])):
+    chosen = set(THREAD_VARIABLES[:3]) - job_wide_threads(os.environ)
+    if not wanted_count and any(map(os.environ.get, chosen)):
         return
     for path in loaded_libraries():
         if re.search(r"/lib(\w*openblas|mkl_rt|[gi]?omp)[^/]*$", path):

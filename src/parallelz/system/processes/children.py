@@ -48,6 +48,7 @@ def start(
     variables: Mapping[str, str] | None = None,
     files: Sequence[int] = (),
     apart: Apart = "",
+    directory: str | None = None,
 ) -> subprocess.Popen[bytes]:
     """Start a program, without a window. If it is this Python, the pid is the interpreter's.
 
@@ -71,6 +72,7 @@ def start(
         )
     env = {**os.environ, **(variables or {})}
     options: dict[str, Any] = {"stdin": stdin, "stdout": stdout, "stderr": stderr, "env": env}
+    options["cwd"] = directory
     if sys.platform == "win32":
         return _start_on_windows(command, files, apart, options)
     else:

@@ -19,11 +19,14 @@ from typing import Any, Protocol
 
 from parallelz.system.machine.cores import loaded_libraries
 from parallelz.system.processes.native_threads import has_native_threads, owner_of_threads
-from parallelz.system.processes.process_signals import SIGCHLD
+from parallelz.system.processes.process_signals import SIGCHLD, signals_named
 from parallelz.system.python import internals
 
 FORKS_SAFELY = sys.platform == "linux"
 """Windows has no forks. On macOS, system libraries such as Metal crash in them."""
+
+USER_SIGNALS = signals_named("SIGUSR1", "SIGUSR2")
+"""Batch systems send these to all processes of a job, to announce its end."""
 
 _HANGING = {
     "CUDA": r"/libcuda\.so",
@@ -132,7 +135,8 @@ def fork_program(
 ) -> int:
     """Call a function in a fork, in a new session, and exit with its value; return the pid.
 
-    The program's signal handlers and exit hooks do not run there.
+    The program's signal handlers and exit hooks do not run there. The fork survives those
+    `USER_SIGNALS` that the program handles or ignores.
 
     Parameters
     ----------
@@ -156,6 +160,9 @@ def fork_program(
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGINT, signal.SIGTERM, SIGCHLD):
             signal.signal(number, signal.SIG_DFL)
+        for number in USER_SIGNALS:
+            if callable(signal.getsignal(number)):
+                signal.signal(number, lambda *_: None)  # programs would inherit SIG_IGN
         if log is not None:
             os.dup2(log, 1)
             os.dup2(log, 2)
