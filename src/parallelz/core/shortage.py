@@ -131,7 +131,8 @@ class Shortage:
         return has_none or lane.needs in self._without_engines
 
     def _end(self, lane: Lane, event: EnginesMissed) -> None:
-        text = f"{self._cause(lane)}, and {event.outlook} ({HOW_TO_START})"
+        advice = f"run it again with new engines; on a cluster that stays, {HOW_TO_START}"
+        text = f"{self._cause(lane)}, and {event.outlook} ({advice})"
         for batch in lane.queue.batches():
             self._board.end(batch, "engine-lost", error=ErrorInfo("EngineError", text))
 

@@ -63,7 +63,7 @@ def suggesting(
                 called = function.__qualname__.removesuffix(".__init__")
                 hint = advise(name) or nearest(name, [each for each in known if each != "self"])
                 if name in _WORKER_COUNTS:
-                    hint = "to choose the number of engines, start them with Cluster(n=...)"
+                    hint = "to choose the number of engines, give n, as in Cluster(n=...)"
                 raise TypeError(f"{called}() has no argument {name!r}: {hint}")
         return function(*args, **keywords)
 

@@ -29,11 +29,12 @@ UNFINISHED = "unfinished"
 RETIRED = "it has run its maxtasksperchild"
 ORPHANED = "its supervisor is gone"
 LEAKED = "it was replaced before a leak in its tasks reached its memory_limit"
-MEMORY_REMEDY = (
-    "Set retries=1 on the view (pool.view in a Pool) to run such a task again alone, or"
-    " memory= to reserve what each task needs"
-)
 """Why the worker of a pool has ended on purpose; this needs no warning."""
+
+MEMORY_REMEDY = (
+    "Set retries=1 to run such a task again alone, or memory= to reserve what each task needs."
+    " Both are options of parallelz.map and of views (pool.view in a Pool)"
+)
 
 STATES = {
     "pending": UNFINISHED,

@@ -335,7 +335,7 @@ def test_engine_that_uses_too_much_memory_is_killed_and_replaced(
     died = controller.heard(EngineDied)
     assert died.session_id == old
     assert died.cause.startswith("used ")
-    assert died.cause.endswith(" MB of memory, more than its limit of 200 MB (--memory-limit)")
+    assert died.cause.endswith("more than its limit of 200 MB (memory_limit, --memory-limit)")
     new = replacement(controller, old)
     controller.tell("bulk", *call("u-1", "builtins:abs", -1), session_id=new)
     assert controller.value("u-1") == 1

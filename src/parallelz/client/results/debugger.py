@@ -270,7 +270,8 @@ def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> N
     if isinstance(outcome, str) and outcome:
         raise NothingToDebug(
             f"engine {engine_id} cannot show where the task failed: {outcome}. To stop tasks"
-            f" where they fail, call rc[{engine_id}].execute('%pdb on') and run it again"
+            f" where they fail, call rc[{engine_id}].execute('%pdb on') and run it again."
+            " Without a client, put breakpoint() into your function"
         )
 
 

@@ -20,9 +20,11 @@ if TYPE_CHECKING:
 
 _DEATH_CHECK_PERIOD_S = 0.1  # how often launchers are checked while engines join
 _WITHOUT_WAITING = (
-    "To submit tasks to a Cluster without waiting for its engines, start it with"
-    " rc = cluster.start_cluster_sync().connect_client_sync()"
+    "A job with a smaller n or a shorter walltime often starts sooner. If you use a Cluster,"
+    " cluster.start_cluster_sync().connect_client_sync() does not wait for its engines"
 )
+WAIT_LONGER = "\nTo wait longer, raise engine_timeout"
+"""The end of the TimeoutError, which does not apply if its caller keeps waiting."""
 
 
 def wait_for_engines(
@@ -55,7 +57,7 @@ def wait_for_engines(
                 why = sets.why_waiting() or sets.why_silent()
                 raise TimeoutError(
                     f"{n} engines not ready in {timeout_s:g} seconds, {len(client)} are"
-                    f"{why and f': {why}'}\nTo wait longer, raise engine_timeout"
+                    f"{why and f': {why}'}{WAIT_LONGER}"
                 ) from None
         for launched in (*sets.by_id().values(), *own):
             if launched.state == "after":

@@ -30,8 +30,8 @@ def add_hint(error: BaseException) -> None:
     ):
         error.add_note(
             f"The working directory of this engine is {working_directory()}; paths are"
-            " relative to it. To send a file of your own, use the path that Client.upload"
-            " returns for it."
+            " relative to it. Use an absolute path that its host can read. With a client, you"
+            " can also send the file, and use the path that Client.upload returns."
         )
     elif type(error) is ImportError and "attempted relative import" in str(error):
         error.add_note(

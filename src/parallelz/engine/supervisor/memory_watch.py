@@ -78,7 +78,7 @@ def _enforce(limit: int, children: Collection[Child], now_s: float) -> None:
             child.is_over_limit = True
             reason = (
                 f"used {size_text(used)} of memory, more than its limit of"
-                f" {size_text(limit)} (--memory-limit){_held_before(child, used)}"
+                f" {size_text(limit)} (memory_limit, --memory-limit){_held_before(child, used)}"
             )
             child.end(reason, now_s)
 

@@ -82,7 +82,10 @@ def _share_environment(sections: Configuration, arguments: Mapping[str, Any]) ->
 def advice_on_keyword(name: str) -> str:
     """Return where an unknown keyword of `Cluster` belongs, if that is known; or ""."""
     if name in ("initializer", "initargs"):
-        return "to set up every engine, call rc.add_initializer(function, *args) of its client"
+        return (
+            "to set up every engine, pass startup_code, or call"
+            " rc.add_initializer(function, *args) of a client"
+        )
     sections = launcher_sections().values()
     owners = {launcher for launcher, struct in sections if name in struct.__struct_fields__}
     if not owners:

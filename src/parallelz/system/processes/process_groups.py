@@ -19,7 +19,7 @@ def not_on_windows(what: str) -> str:
     """Return the sentence that refuses something that needs `IS_POSIX`."""
     return (
         f"{what} cannot run on Windows, so start the cluster on a Linux computer, with"
-        ' Cluster(host="me@server")'
+        ' cluster_options={"host": "me@server"} or Cluster(host="me@server")'
     )
 
 

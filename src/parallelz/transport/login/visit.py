@@ -128,7 +128,7 @@ class _Login:
         if isinstance(error, LoginRefused):
             advice = (
                 f"To log in again, call Client(host={self.site.host!r}); your earlier clients"
-                " then go on, too"
+                " then go on, too. Interrupt a parallelz.map, and call it again"
             )
         logger.warning("%s. %s", error, advice)
 
