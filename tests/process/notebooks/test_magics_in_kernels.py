@@ -147,6 +147,30 @@ def test_the_stop_button_interrupts_the_engines(notebook: Notebook, rc: Client) 
     rc[:].apply_async(abs, 1).get(TIMEOUT_S)
 
 
+INTERRUPT_AFTER_UPDATE = """
+import _thread
+from parallelz.client.magics.cell_output import NotebookOutput
+
+class Interrupting:
+    __del__ = _thread.interrupt_main  # is written in C, so Python notices the signal only later
+
+def update(*args, **kwargs):
+    del NotebookOutput.update
+    return Interrupting()
+
+NotebookOutput.update = update
+"""
+
+
+def test_an_interrupt_between_two_updates_reaches_the_engines(
+    notebook: Notebook, rc: Client
+) -> None:
+    notebook.run(INTERRUPT_AFTER_UPDATE)
+    _, reply = notebook.run(WAITING)
+    assert reply["evalue"] == "the cell was interrupted"
+    rc[:].apply_async(abs, 1).get(TIMEOUT_S)
+
+
 def test_figures_and_tables_are_shown_as_such(notebook: Notebook) -> None:
     shown, reply = notebook.run(
         "%%px --targets [0]\nimport matplotlib.pyplot as plt, pandas\nplt.plot([1, 2])\n"

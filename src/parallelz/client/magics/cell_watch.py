@@ -92,13 +92,23 @@ class CellWatch:
                         return True
                     if not self._interrupt():
                         return True
-                is_done = self._result.wait(POLL_PERIOD_S)
-                debug_stopped(self._result._connection, self._show_all)
-                self._show_new(is_last=is_done, shows_errors=not interrupts_count)
-                if is_done:
-                    return interrupts_count > 0
+                self._follow(shows_errors=not interrupts_count)
             except KeyboardInterrupt:
                 interrupts_count += 1
+            else:
+                return interrupts_count > 0
+
+    def _follow(self, *, shows_errors: bool) -> None:
+        """Show what is new until all engines finish.
+
+        The whole loop must be inside the caller's ``try``, because Python also raises
+        KeyboardInterrupt at the jump from the end of a loop to its start.
+        """
+        is_done = False
+        while not is_done:
+            is_done = self._result.wait(POLL_PERIOD_S)
+            debug_stopped(self._result._connection, self._show_all)
+            self._show_new(is_last=is_done, shows_errors=shows_errors)
 
     def _show_new(self, *, is_last: bool, shows_errors: bool) -> None:
         """Show what is new."""
