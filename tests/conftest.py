@@ -317,6 +317,9 @@ def nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
     test = request.node
     before = _left(test)
     yield
+    if kept := sys.modules.get("parallelz.pool.kept_cluster"):
+        kept.keeper.stop()
+        kept.keeper.disown()  # so that each test is like a new script
     deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
     while left := list(
         filter(None, (_description(each, before) for each in _left(test) - before))

@@ -82,6 +82,7 @@ _HOMES = {
     "delete_saved": "parallelz.client.saved.reading",
     "depend": "parallelz.serialize.conditions",
     "dependent": "parallelz.serialize.conditions",
+    "imap": "parallelz.pool.lazy_call",
     "interactive": "parallelz.serialize.conditions",
     "load": "parallelz.client.saved.reading",
     "map": "parallelz.pool.one_call",
@@ -97,12 +98,13 @@ _HOMES = {
     "use_cloudpickle": "parallelz.serialize.reducers.dill_fallback",
     "use_dill": "parallelz.serialize.reducers.dill_fallback",
     "use_pickle": "parallelz.serialize.reducers.dill_fallback",
+    "using": "parallelz.pool.blocks",
     "validate_graph": "parallelz.client.interop.dag",
 }
 """The module of each name that is imported on first use."""
 
-# `from parallelz import *` must not hide Python's own `map`.
-__all__ = [*(name for name in _HOMES if name != "map"), "version_info"]
+# `from parallelz import *` must not hide Python's own `map`, or another library's `imap`.
+__all__ = [*(name for name in _HOMES if name not in ("map", "imap", "using")), "version_info"]
 
 
 def __getattr__(name: str) -> object:

@@ -46,7 +46,9 @@ from parallelz.errors import (
     UnmetDependency,
 )
 from parallelz.pool import Pool
+from parallelz.pool.blocks import using as using
 from parallelz.pool.executor import ProcessPoolExecutor
+from parallelz.pool.lazy_call import imap as imap
 from parallelz.pool.one_call import map as map
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer

@@ -7,13 +7,28 @@ from msgspec.structs import replace
 from parallelz.cluster.cluster import Cluster
 from parallelz.cluster.local import LocalControl
 from parallelz.launch.config.options import ClusterConfig
-from parallelz.launch.launcher import Fork
+from parallelz.launch.launcher import Fork, engine_launcher
 
 
 def config_of(cluster: Cluster) -> ClusterConfig | None:
     """Return the complete configuration; None with ``host=``, because that host has it."""
     control = cluster._control
     return control.config if isinstance(control, LocalControl) else None
+
+
+def runs_this_python_in_jobs(cluster: Cluster) -> bool:
+    """Return whether the engines wait in a queue, and then have this program's packages."""
+    config = config_of(cluster)
+    if config is None or not engine_launcher(config.cluster.engines).runs_in_jobs:
+        return False
+    return not any(config.engine_launcher.get(name) for name in ("python", "setup", "image"))
+
+
+def start_in_profile(cluster: Cluster) -> None:
+    """Make the profile the working directory of a local cluster's processes."""
+    control = cluster._control
+    assert isinstance(control, LocalControl)
+    control._directory = str(control.profile_dir)
 
 
 def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: object) -> None:

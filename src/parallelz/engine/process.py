@@ -58,6 +58,7 @@ def build_parser() -> argparse.ArgumentParser:
         help="read the connection file from standard input, and then a byte for each signal",
     )
     parser.add_argument("-n", type=int, default=1, help="how many engines")
+    parser.add_argument("--directory", help="work there; for a fork, which has the program's")
     parser.add_argument("--log-dir", type=Path, help="directory for a log file per engine")
     parser.add_argument("--log-file", type=Path, help="log events to this file, too")
     parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
@@ -181,6 +182,8 @@ def _run(
     if args.log_file is not None and not options.keeps_streams:
         copy_log(args.log_file, *OWN_LOGGERS)
     route_through_stat()  # for the cache, before the user's code imports these functions
+    if args.directory:
+        os.chdir(args.directory)
     import_from_working_directory()
     plan = Plan(
         info,

@@ -1,7 +1,11 @@
-"""`Pool`: a `client.view_pool`, on a cluster of its own.
+"""Calls that bring their own cluster (`own_cluster`), whose workers may be `forks`.
 
-`cluster_pool` starts and stops that cluster. `forks` makes local workers forks of the program.
-`executor` offers such a pool as a `ProcessPoolExecutor`.
+`cluster_pool` has `Pool`, and `executor` offers that as a `ProcessPoolExecutor`.
+
+`one_call` and `lazy_call` have `parallelz.map` and `imap`. Both check a `map_call`, and get
+`workers` from its `placement`: those of `using` (`blocks`), those of the `kept_cluster`,
+or new ones.
+`map_errors` completes the exception that ends them.
 """
 
 from parallelz.pool.cluster_pool import Pool

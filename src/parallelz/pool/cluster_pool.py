@@ -4,35 +4,31 @@ from __future__ import annotations
 
 import atexit
 import os
-import shutil
-import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, SupportsIndex
 from weakref import WeakSet
 
-from parallelz.client.client import Client
 from parallelz.client.initializers import add_step, check_initializer
 from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.view_pool.pool import ViewPool
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
-from parallelz.cluster.for_pools import configure_workers
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool.forks import Forks, check_context, may_fork, share_streams
+from parallelz.pool.own_cluster import OwnCluster
 from parallelz.protocol.safe_strings import counted
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system.output.warn_user import warn_user
-from parallelz.warning_categories import ClusterWarning, DataLossWarning
+from parallelz.warning_categories import DataLossWarning
 
-# Nobody can read the history of a pool, or attach a debugger to it.
-_DEFAULTS: Mapping[str, Any] = {"store": "none", "debug_memory": 0, "breakpoint_wait": 0}
+# Nobody can attach a debugger to a pool.
+_DEFAULTS: Mapping[str, Any] = {"breakpoint_wait": 0}
 
 _LOOK_S = 0.05  # how soon a closed pool that is waiting for its view notices `terminate`
 
@@ -78,12 +74,13 @@ class Pool(ViewPool):
         options = _cluster_options(processes, maxtasksperchild, cluster_options or {})
         initargs = tuple(initargs)
         with ExitStack() as started:
-            cluster = _new_cluster(options, started)
+            own = started.enter_context(OwnCluster(options))
             bound = None if initializer is None else partial(initializer, *initargs)
-            if (heritage := self._prepare_workers(cluster, context, bound)) is not None:
-                started.callback(heritage.close)
+            if (heritage := _prepare_workers(own.cluster, context, bound)) is not None:
+                own.after_stop(heritage.close)
                 initializer, initargs = bound, ()  # as one object, which workers inherit
-            client, self._size = _start(cluster, options, started)
+            own.start()
+            client, self._size = started.enter_context(own.connected()), own.size
             connection, release = client.connection, ExitStack()
             connection.definitions.heritage = heritage
             add_step(connection, builtin_task("name_worker"), (PLAIN, (), {}), [])
@@ -99,19 +96,18 @@ class Pool(ViewPool):
         release.callback(atexit.unregister, at_exit)
         release.callback(finish_workers, self._jobs)
 
-    def _prepare_workers(
-        self, cluster: Cluster, context: object, initializer: object
-    ) -> Heritage | None:
-        """Choose how the workers start; return what they inherit if they are forks."""
-        if may_fork(cluster, context):
-            return Forks(cluster, [initializer]).heritage
-        share_streams(cluster)
-        return None
-
     @property
     def size(self) -> int:
         """The number of workers, including those that are starting."""
         return max(self._size, super().size)
+
+
+def _prepare_workers(cluster: Cluster, context: object, initializer: object) -> Heritage | None:
+    """Choose how the workers start; return what they inherit if they are forks."""
+    if may_fork(cluster, context):
+        return Forks(cluster, [initializer]).heritage
+    share_streams(cluster)
+    return None
 
 
 def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
@@ -170,45 +166,3 @@ def _cluster_options(
             raise ValueError("maxtasksperchild needs engines that can be replaced")
         options["hwm"] = 1  # an engine cannot stop in the middle of a batch
     return options
-
-
-def _new_cluster(options: dict[str, Any], started: ExitStack) -> Cluster:
-    """Return a cluster that has not started. `started` removes its directory."""
-    if options.get("host") is not None:
-        return Cluster(**options)
-    is_local = {options.get("engines"), options.get("controller")} <= {None, "local"}
-    if not (options.get("profile") or options.get("profile_dir")):
-        # Other hosts must see the connection files.
-        directory = tempfile.mkdtemp(
-            prefix=".parallelz-pool-", dir=None if is_local else Path.home()
-        )
-        started.callback(shutil.rmtree, directory, ignore_errors=True)
-        options = {**options, "profile_dir": directory}
-    cluster = Cluster(**options)
-    configure_workers(cluster, pauses_with_parent=is_local)
-    return cluster
-
-
-def _start(cluster: Cluster, options: dict[str, Any], started: ExitStack) -> tuple[Client, int]:
-    """Start a cluster; return a client and the number of engines. `started` ends it all."""
-    started.callback(cluster.stop_cluster_sync)
-    client = cluster.start_cluster_sync().connect_client_sync()
-    started.callback(client.connection.close, "the pool has ended", ends_cluster=True)
-    sets = cluster.engine_sets.values()
-    count = sum(each.n for each in sets)
-    is_queued = any(getattr(each, "runs_in_jobs", False) for each in sets)
-    has_told = False
-    while True:
-        try:
-            # Jobs may wait in the queue for hours, and some for the end of others.
-            cluster.wait_for_engines_sync(client, 1 if is_queued else count)
-        except TimeoutError as error:
-            if not is_queued or "engine_timeout" in options:
-                raise
-            if not has_told:
-                has_told = True
-                warn_user(
-                    f"the pool keeps waiting for its first worker: {error}", ClusterWarning
-                )
-        else:
-            return client, count

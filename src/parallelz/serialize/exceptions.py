@@ -48,13 +48,16 @@ UNSEEN_HINT = (
     "To fill an array of your program, return the values; it does not see what tasks change."
 )
 _PACKAGES = "_parallelz_packages"  # an attribute of some errors while they travel
+_EARLIER = "_parallelz_earlier_values"  # another one
 _NUMBA_REFUSES = re.compile(
     r"(Cannot modify|Cannot unify|No matching definition for) .*readonly array\("
 )
 
 
 def describe(
-    error: BaseException, skip_frames_of: Collection[str] = ()
+    error: BaseException,
+    skip_frames_of: Collection[str] = (),
+    earlier_values: list[object] | None = None,
 ) -> tuple[ErrorInfo, Payload | None]:
     """Describe an exception as text, and as a payload for `rebuild`.
 
@@ -63,6 +66,8 @@ def describe(
     skip_frames_of
         Prefixes of file names. The outermost frames of the traceback are omitted while they are
         in such files or in parallelz itself.
+    earlier_values
+        For `take_earlier_values`.
 
     Returns
     -------
@@ -78,7 +83,13 @@ def describe(
     _trim(report, (PACKAGE_DIR, *skip_frames_of))
     text = "".join(report.format())
     info = ErrorInfo(type(error).__name__, clip(text_of(error)), clip(text))
-    return info, _pickle(error)
+    return info, _pickle(error, earlier_values)
+
+
+def take_earlier_values(error: BaseException) -> list[object]:
+    """Remove and return the results that a chunk had before this error, if they were sent."""
+    values = vars(error).pop(_EARLIER, None)
+    return values if type(values) is list else []
 
 
 def rebuild(
@@ -178,13 +189,15 @@ def _add_note(error: BaseException, note: str) -> bool:
     return True
 
 
-def _pickle(error: BaseException) -> Payload | None:
+def _pickle(error: BaseException, earlier_values: list[object] | None) -> Payload | None:
     if not isinstance(error, Exception):
         return None
     try:
         state = _chained_state(error, {id(error)})
         if may_lack_import(error):
             state.attributes[_PACKAGES] = imported_packages()
+        if earlier_values:
+            state.attributes[_EARLIER] = earlier_values
         try:
             return payload.dump(state)
         except BaseException:  # noqa: BLE001 - the user's __reduce__ may raise SystemExit

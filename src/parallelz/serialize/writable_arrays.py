@@ -25,7 +25,7 @@ _CONTAINERS = frozenset([list, tuple, dict])
 
 
 def want_for_all_calls() -> None:
-    """Give all later calls on this engine writable arrays."""
+    """Give all later calls on this engine writable arrays; stored tasks of 0.4.0 call it."""
     global is_for_all_calls
     is_for_all_calls = True
 

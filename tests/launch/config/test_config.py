@@ -332,6 +332,7 @@ def test_each_option_is_explained(command: Command) -> None:
             "job_times_s",
             "pauses_with_parent",
             "keeps_streams",
+            "is_kept",
             "libraries",
             "libraries_wait_s",
         } <= set(options_of(struct))

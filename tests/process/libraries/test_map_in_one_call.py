@@ -13,7 +13,7 @@ import pytest
 from helpers_terminal import Terminal
 
 import parallelz
-from parallelz.pool import one_call
+from parallelz.pool import placement
 
 pytestmark = pytest.mark.process
 
@@ -93,7 +93,7 @@ def test_threads_and_nested_maps_share_nothing():
     ],
 )
 def test_bad_input_starts_no_process(monkeypatch, args, keywords, text):
-    monkeypatch.setattr(one_call, "_OneCallPool", None)
+    monkeypatch.setattr(placement, "OwnCluster", None)
     assert parallelz.map(abs, iter([])) == []
     with pytest.raises((TypeError, ValueError), match=re.escape(text)):
         parallelz.map(*args, **keywords)

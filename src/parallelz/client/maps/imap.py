@@ -243,6 +243,8 @@ class LazyMapIterator(ResultIterator):
         self._items: list[ResultValue] = []  # left of the latest task, the last first
         self._error: Exception | None = None  # raised when nothing is pending any more
         self._echo = OutputEcho(has_headings=True)
+        self._wait: Callable[[Callable[[], bool]], object] = connection.wait
+        self._show: Show = self._echo.add
         self._read_ahead()
         if not self._pending:
             self._raise_error()
@@ -310,6 +312,17 @@ class LazyMapIterator(ResultIterator):
 
         submission.watch(look)
         look(place)
+
+    def _display_with(self, wait: Callable[[Callable[[], bool]], object], show: Show) -> None:
+        """Wait for results, and show the output of their tasks, with these functions."""
+        self._wait, self._show = wait, show
+
+    def _unfinished(self) -> Iterator[tuple[TaskRef, range]]:
+        """Yield the tasks that have not ended, each with the numbers of its items."""
+        for group, place in self._pending.values():
+            if group.submission.is_pending(place):
+                first = group.first_item + sum(group.lengths[:place])
+                yield (group.submission, place), range(first, first + group.lengths[place])
 
     def __enter__(self) -> Self:
         return self
@@ -397,7 +410,7 @@ class LazyMapIterator(ResultIterator):
         a result stays on its host, and an error fails only the task that gets it.
         """
         if not self._has_next():
-            self._connection.wait(self._has_next)
+            self._wait(self._has_next)
         number = self._next_number()
         group, place = self._pending[number]
         if self._at_result is not None:
@@ -416,7 +429,7 @@ class LazyMapIterator(ResultIterator):
                 warn_of_download([(0, task)], self._detour or IN_CHUNKS)
             elif self._is_passed_on:
                 warn_unless_here(self._connection, task)
-            items = group.items(place, self._echo.add)
+            items = group.items(place, self._show)
         del self._pending[number]
         if not isinstance(items, Failed):
             self._items = items[::-1]

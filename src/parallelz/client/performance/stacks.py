@@ -117,7 +117,10 @@ def ranges_text(numbers: Iterable[int]) -> str:
 
 
 def request_stacks(
-    connection: Connection, engine_ids: Sequence[EngineId], seconds: float = 0.0
+    connection: Connection,
+    engine_ids: Sequence[EngineId],
+    seconds: float = 0.0,
+    timeout_s: float | None = None,
 ) -> dict[EngineId, Stacks]:
     """Return what engines are doing.
 
@@ -125,6 +128,8 @@ def request_stacks(
     ----------
     seconds
         How long to sample them. 0: take one snapshot.
+    timeout_s
+        How long to wait for the engines, and then for their supervisors. None: as usual.
     """
     with ExitStack() as at_end:
 
@@ -135,12 +140,14 @@ def request_stacks(
 
         inside = {each: ask(each, seconds, from_outside=False) for each in engine_ids}
         connection.wait(
-            lambda: all(map(Request.is_answered, inside.values())), seconds + TIMEOUT_S
+            lambda: all(map(Request.is_answered, inside.values())),
+            seconds + (timeout_s or TIMEOUT_S),
         )
         silent = [each for each in engine_ids if not inside[each].is_answered()]
         outside = {each: ask(each, 0.0, from_outside=True) for each in silent}
         connection.wait(
-            lambda: all(map(Request.is_answered, outside.values())), OUTSIDE_TIMEOUT_S
+            lambda: all(map(Request.is_answered, outside.values())),
+            timeout_s or OUTSIDE_TIMEOUT_S,
         )
         # An engine may have answered after all.
         return {k: _stacks_in(r if r.is_answered() else outside[k]) for k, r in inside.items()}

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -24,7 +24,6 @@ from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.errors import RemoteError
 from parallelz.ids import TaskId
-from parallelz.protocol.answers import HAS_BEEN_RUNNING, NO_ENGINES
 from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
@@ -144,6 +143,8 @@ class CallDisplay:
     ----------
     has_bar
         Whether to show a progress bar.
+    label
+        Of that bar. "": the names of the functions.
     at_failure
         Called with the number of the first task that fails while others are unfinished.
         None: say so in a line.
@@ -157,6 +158,7 @@ class CallDisplay:
         news: News,
         *,
         has_bar: bool = False,
+        label: str = "",
         period_s: float = PERIOD_S,
         at_failure: Callable[[int], object] | None = None,
         at_large_result: Callable[[int], object] | None = None,
@@ -167,7 +169,7 @@ class CallDisplay:
         self._lines = live_lines()
         self._began_s = time.monotonic()
         self._due_s = self._began_s + period_s
-        self._progress = _Progress(tasks) if has_bar else None
+        self._progress = _Progress(tasks, label) if has_bar else None
         self._may_debug = True
 
     @contextlib.contextmanager
@@ -234,14 +236,14 @@ class CallDisplay:
 class _Progress:
     """Keeps the bar of a result up to date."""
 
-    def __init__(self, tasks: Tasks) -> None:
+    def __init__(self, tasks: Tasks, label: str) -> None:
         from parallelz.client.results.progress import Bar
 
         self._tasks, self._connection = tasks, tasks._connection
-        self._bar = Bar(len(tasks), "task", tasks._names(), done=tasks.progress)
+        self._bar = Bar(len(tasks), "task", label or tasks._names(), done=tasks.progress)
         self._estimate: Estimate | None = None
         self._changed_s = time.monotonic()  # of the last progress or question
-        self._question: Request | None = None
+        self._questions: list[Request] = []
 
     @contextlib.contextmanager
     def shown(self, states: Counter[str]) -> Iterator[None]:
@@ -253,7 +255,7 @@ class _Progress:
             if len(tasks._places) <= ESTIMATED_COUNT_MAX:
                 self._estimate = Estimate(self._connection, tasks._places, tasks._chunk_lengths)
                 stack.callback(self._estimate.close)
-            stack.callback(self._drop_question)
+            stack.callback(self._drop_questions)
             stack.callback(partial(self._count, states))
             yield
 
@@ -266,39 +268,44 @@ class _Progress:
         bar, done = self._bar, self._tasks.progress
         if done != bar.done:
             bar.done, bar.reason, self._changed_s = done, "", time.monotonic()
-            self._drop_question()
+            self._drop_questions()
         bar.setbacks = ", ".join(Summary(0, 0, states, "").setbacks())
         bar.has_failed = states[FAILED] > 0
         bar.left_s = None if self._estimate is None else self._estimate.left_s()
 
-    def _drop_question(self) -> None:
-        if self._question is not None:
-            self._question.drop()
-            self._question = None
+    def _drop_questions(self) -> None:
+        while self._questions:
+            self._questions.pop().drop()
 
     def _explain(self) -> None:
         """While the bar stands still, ask the controller why, without waiting for it."""
-        if self._question is None:
+        if not self._questions:
             if time.monotonic() - self._changed_s >= PATIENCE_S:
                 self._changed_s = time.monotonic()
                 self._ask()
-        elif self._question.is_answered():
-            question, self._question = self._question, None
+        elif all(question.is_answered() for question in self._questions):
+            why, running = self._questions
             with contextlib.suppress(RemoteError):
-                self._bar.reason = self._reason(*question.take(list[str]))
+                (sentence,) = why.take(list[str])
+                is_stuck = sentence and not any(running.take(list[bool]))
+                self._bar.reason = self._reason(sentence) if is_stuck else ""
+            self._drop_questions()
 
     def _ask(self) -> None:
-        for submission in self._tasks._submissions():
-            for number in submission.pending_numbers():
-                asked = [submission.task_id(number - submission.first_number)]
-                self._question = self._connection.ask(partial(_why, asked))
-                return
+        submissions, ask = self._tasks._submissions(), self._connection.ask
+        if not (first := _first_pending(submissions)):
+            return
+        # A later stage of a pipeline is not stuck while an earlier one runs.
+        awaited = self._connection.ledger.awaited.submissions()
+        oldest = _first_pending(awaited) if any(map(_has_dependencies, submissions)) else []
+        self._questions = [
+            ask(partial(AskState, question="why", task_ids=first)),
+            ask(partial(AskState, question="running", task_ids=first + oldest)),
+        ]
 
     def _reason(self, sentence: str) -> str:
-        """Return what to show, given why the first unfinished task has not ended."""
-        if not sentence or HAS_BEEN_RUNNING in sentence:
-            return ""
-        if sentence.endswith(NO_ENGINES) and (cause := self._connection.why_no_engines()):
+        """Return what to show, given why the first unfinished task is not running."""
+        if not self._connection.ledger.engines and (cause := self._connection.why_no_engines()):
             return f"{sentence}. {cause}"
         ours = {each for each in self._tasks._submissions() if each.pending_count}
         first_number = min((each.first_number for each in ours), default=0)
@@ -311,5 +318,13 @@ class _Progress:
         return sentence
 
 
-def _why(task_ids: list[TaskId], request_id: int) -> AskState:
-    return AskState(request_id, "why", task_ids)
+def _first_pending(submissions: Iterable[Submission]) -> list[TaskId]:
+    for submission in submissions:
+        for number in submission.pending_numbers():
+            return [submission.task_id(number - submission.first_number)]
+    return []
+
+
+def _has_dependencies(submission: Submission) -> bool:
+    options = submission.options
+    return bool(submission.inputs or (options and (options.after or options.follow)))

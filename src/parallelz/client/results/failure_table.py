@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -15,8 +14,6 @@ from parallelz.protocol.states import ABORTED, FAILED, cause_of, group_failures,
 
 ERROR_LENGTH_MAX = 300  # characters of an error in a table
 NUMBERS_SHOWN_MAX = 10
-
-_ITEMS_NOTE = re.compile(r"It was items? (\d+)(?: to (\d+))? of the map;")
 
 NAMES_COUNT_MAX = 3
 
@@ -74,10 +71,21 @@ def failed_items(answer: Answer | None, first: int, count: int) -> range:
     return range(first, first + count) if item < 0 else range(first + item, first + item + 1)
 
 
+class _Note(str):
+    """A note of an error that keeps its facts. Only its text is pickled."""
+
+    items: range | None = None  # that the error concerns; None: it shows their arguments
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return str, (str(self),)
+
+
 def note_on(items: range) -> str:
     """Return the note that says which items of a map an error concerns."""
     which = f"item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
-    return f"It was {which} of the map; the first item is number 0."
+    note = _Note(f"It was {which} of the map; the first item is number 0.")
+    note.items = items
+    return note
 
 
 def notes_on(items: range, answer: Answer | None) -> list[str]:
@@ -88,7 +96,7 @@ def notes_on(items: range, answer: Answer | None) -> list[str]:
 
 def item_note(number: int, arguments: str) -> str:
     """Return the note that shows the arguments of an item."""
-    return f"Arguments of item {number}: {arguments}"
+    return _Note(f"Arguments of item {number}: {arguments}")
 
 
 def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> None:
@@ -102,7 +110,7 @@ def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> No
 
 def is_item_note(note: str) -> bool:
     """Return whether a note comes from `item_note`."""
-    return note.startswith("Arguments of item ")
+    return isinstance(note, _Note) and note.items is None
 
 
 def failure_line(function: str, items: range | None, answer: Answer) -> str:
@@ -119,8 +127,7 @@ def failure_line(function: str, items: range | None, answer: Answer) -> str:
 
 def items_in(note: str) -> range | None:
     """Return the items that a note of `note_on` names; None for any other note."""
-    found = _ITEMS_NOTE.match(note)
-    return range(int(found[1]), int(found[2] or found[1]) + 1) if found else None
+    return note.items if isinstance(note, _Note) else None
 
 
 # -- the state of a result -------------------------------------------------------------

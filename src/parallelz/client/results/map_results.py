@@ -44,8 +44,9 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import CompositeError, TaskAborted, failure_count
+from parallelz.errors import CompositeError, RemoteError, TaskAborted, failure_count
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
+from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.inputs import How
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.settings import PAYLOAD_BYTES_MAX
@@ -233,20 +234,56 @@ class AsyncMapResult(AsyncResult[list[R]]):
         display = CallDisplay(self, News(self), has_bar=True) if has_bar else None
         return self._get_or_cancel(display=display)
 
-    def _get_as_loop(self, *, has_bar: bool) -> ResultValue:
-        """Do the same, but show all output as it is, and raise the first error at once.
+    def _get_as_loop(self, *, has_bar: bool, label: str = "") -> list[R]:
+        """As `get`, but show all output as it is, and raise the first error at once.
 
-        Arrays are writable. Each is copied when it arrives, and its original is freed.
+        Arrays are writable. Each is copied when it arrives, and its original is freed. After an
+        exception, call `_take_finished`.
         """
         self._sliced.is_only_reader = self._sliced.is_for_loop = True
         news = News(self, is_only_copy=True)
         news.is_failure_shown = self._returns_exceptions and not has_bar
         stop = None if self._returns_exceptions else self._raise_alone
         display = CallDisplay(
-            self, news, has_bar=has_bar, at_failure=stop, at_large_result=self._value
+            self,
+            news,
+            has_bar=has_bar,
+            label=label,
+            at_failure=stop,
+            at_large_result=self._value,
         )
         self._raises_alone = True
-        return self._get_or_cancel(display=display)
+        with self._showing(display):
+            return self.get()
+
+    def _take_finished(self) -> dict[int, object]:
+        """Return the results that have arrived, by the numbers of their items; forget them."""
+        finished: dict[int, object] = {}
+        for number, (submission, index) in enumerate(self._places):
+            answer = submission.answers[index]
+            if answer is None or answer.status == "aborted":
+                continue
+            value: ResultValue = self._value(number)
+            if type(value) is Failed:
+                value = with_writable_arrays(take_earlier_values(value.error))
+            elif self._chunk_lengths is None:
+                value = [value]
+            finished.update(zip(self._item_numbers(number), value, strict=False))
+        self._values = self._slices = None  # an error among them refers to this object
+        if self._returns_exceptions:  # then chunks have errors among their values
+            return {k: v for k, v in finished.items() if not isinstance(v, RemoteError)}
+        return finished
+
+    def _unfinished(self) -> Iterator[tuple[TaskRef, range]]:
+        """Yield the tasks that have not ended, each with the numbers of its items."""
+        for number, (submission, index) in enumerate(self._places):
+            if submission.is_pending(index):
+                yield (submission, index), self._item_numbers(number)
+
+    def _item_numbers(self, number: int) -> range:
+        if self._chunk_lengths is None:
+            return range(number, number + 1)
+        return range(self._first_items[number], self._first_items[number + 1])
 
     def _unpickled(self, number: int) -> object:
         value = super()._unpickled(number)

@@ -13,7 +13,7 @@ from typing import Self, TypeVar
 from tqdm.std import tqdm
 
 from parallelz.client.results.output.display import write_safely
-from parallelz.client.results.output.live_lines import NotebookLines, live_lines
+from parallelz.client.results.output.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.system.output import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
@@ -73,8 +73,7 @@ class Bar:
         if isinstance(self._lines, NotebookLines):
             self.show()
             return
-        if self._lines is not None:
-            self._lines.show([])
+        self.hide()
         write_safely("stderr", f"{self._text()}\n")
 
     def show(self) -> None:
@@ -86,6 +85,11 @@ class Bar:
         else:
             reason = textwrap.wrap(self.reason, max(_width(), 1))
             self._lines.show([self._text(), *reason])
+
+    def hide(self) -> None:
+        """In a terminal, make room for the program's own output until the next `show`."""
+        if isinstance(self._lines, TerminalLines):
+            self._lines.show([])
 
     def _log(self) -> None:
         """Write a line if there is news, and ever more rarely, so that a log stays short."""

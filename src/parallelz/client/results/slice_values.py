@@ -91,7 +91,7 @@ class SliceValues:
             values = self.starting_at(index)
             if values is not None and index == len(first):
                 first += values  # now, while they are in the processor's cache
-                if self.is_only_reader:
+                if self.is_only_reader and not self.is_for_loop:  # an error still needs them
                     del self._values[index]
             index += 1 if values is None else len(values)
         return first

@@ -261,15 +261,17 @@ def cancel(
     return not is_ready() or any(map(was_aborted, compress(places, were_pending)))
 
 
-def cancel_soon(connection: Connection, places: Iterable[TaskRef]) -> None:
-    """Cancel tasks without waiting for the controller, and without ending their engines.
+def cancel_soon(
+    connection: Connection, places: Iterable[TaskRef], grace_s: float = math.inf
+) -> None:
+    """Cancel tasks without waiting for the controller.
 
-    A task that ignores the interrupt keeps its engine busy until it ends, because the names
-    that users have defined on an engine are worth more than its time.
+    By default, a task that ignores the interrupt keeps its engine busy until it ends, because
+    the names that users have defined on an engine are worth more than its time.
     """
     spans = pending_spans(places)
     if spans and not connection.is_closed:
-        connection.ask(lambda number: CancelTasks(number, spans, math.inf), is_read=False)
+        connection.ask(lambda number: CancelTasks(number, spans, grace_s), is_read=False)
 
 
 def note_cancellation(error: BaseException) -> None:

@@ -18,13 +18,13 @@ LIBRARIES = (
 
 def with_program_libraries(options: EngineOptions, engine_timeout_s: float) -> EngineOptions:
     """Return options that name the `LIBRARIES` of this program, with their subpackages."""
-    if options.preload is False or not (libraries := _loaded_packages()):
+    if options.preload is False or not (libraries := loaded_packages()):
         return options
     # The other half is for starting the engines without them.
     return replace(options, libraries=libraries, libraries_wait_s=engine_timeout_s / 2)
 
 
-def _loaded_packages() -> tuple[str, ...]:
+def loaded_packages() -> tuple[str, ...]:
     """Return few names, because they go on a command line, and each imports many others."""
     names = set()
     for name, module in sys.modules.copy().items():

@@ -28,7 +28,8 @@ from parallelz.engine.engine import Engine
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.options import PASSED_ON, EngineOptions
-from parallelz.engine.runtime import descriptors
+from parallelz.engine.preloading.ahead import import_ahead
+from parallelz.engine.runtime import descriptors, hints
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
 from parallelz.engine.slots import Slot, Slots
@@ -350,6 +351,9 @@ def run_engine(
         _share_cores, plan, dict(os.environ), has_supervisor=started is not None
     )
     share_cores()
+    if plan.options.is_kept and hints.is_replacement:
+        hints.is_replacement = False  # no map has seen its predecessor
+        import_ahead(plan.options)
     register_with_joblib(backend_of_engines)
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:

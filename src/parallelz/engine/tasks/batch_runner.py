@@ -414,9 +414,8 @@ class BatchRunner:
             # Where one task has printed or failed, and so dropped a group, more will.
             count = RELOADED_COUNT if batch.calls_place else GROUP_COUNT
             batch.calls = load_calls(batch.items, place, count)
-        if writable_arrays.is_for_all_calls and not isinstance(
-            batch.items, Numbers | RangeCalls
-        ):
+        wants_writable = defined.is_for_loop or writable_arrays.is_for_all_calls
+        if wants_writable and not isinstance(batch.items, Numbers | RangeCalls):
             function = partial(writable_arrays.call_with_writable, function)
         return function, batch.calls
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 from typing import Any
 
 from parallelz.engine.debugger.breakpoints import debugging
@@ -12,6 +13,7 @@ from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.setups.stack import setups
+from parallelz.system.processes.commands import import_from_working_directory
 from parallelz.system.python import internals
 from parallelz.system.python.lending import lenders
 
@@ -33,16 +35,22 @@ def retain_setups(clients: list[str], pools: list[str]) -> None:
     setups.retain(clients, pools)
 
 
-def name_worker() -> None:
+def name_worker(first_id: int = 0) -> None:
     """Give this process a name and a number from 1 up, as `multiprocessing.Pool` does.
 
     Programs use them to choose a GPU, a scratch file or the row of a progress bar.
     """
     import multiprocessing  # only the engines of a pool need it
 
-    process, number = multiprocessing.current_process(), lenders[0].engine_id + 1
+    process, number = multiprocessing.current_process(), lenders[0].engine_id - first_id + 1
     process.name = f"PoolWorker-{number}"
     internals.number_worker(number)
+
+
+def enter_directory(path: str) -> None:
+    """Work as if this engine had been started in a directory."""
+    os.chdir(path)
+    import_from_working_directory()
 
 
 def retire_after(count: int) -> None:

@@ -110,7 +110,7 @@ class Runner:
         self._client_id = SessionId("")  # whose task ran last
         self._items: Iterator[object] = iter(())  # first arguments of the running chunk
         self.failed_arguments: Sequence[object] = ()
-        self._failed_item = -1  # in the chunk that has just failed
+        self._earlier_values: list[object] | None = None  # of a chunk whose next item failed
         self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
         self.monitor = TaskMonitor(self.after_task, self._running_key)
@@ -179,14 +179,17 @@ class Runner:
         if isinstance(error, Exception) and shell is not None and shell.call_pdb:  # %pdb on
             debugging.stop_at_error(error)
         self.monitor.note_error(error)
-        item, self._failed_item = self._failed_item, -1
+        earlier, self._earlier_values = self._earlier_values, None
+        item = -1 if earlier is None else len(earlier)
+        if task.function is None or not task.function.is_for_loop:
+            earlier = None
         arguments, self.failed_arguments = self.failed_arguments, ()
         try:  # this may run the user's code
             for call in self.after_task:
                 with contextlib.suppress(Exception):  # the task's own error comes first
                     call()
             add_hint(error)
-            info, pickled = describe(error, files_to_skip())
+            info, pickled = describe(error, files_to_skip(), earlier)
             ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
             info = ErrorInfo(ename, evalue, text, item, _text_of_item(arguments, item))
             retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
@@ -285,7 +288,8 @@ class Runner:
             kind, args, kwargs, function = joint
             task.function.adopt_globals()
             self.is_disturbed = True  # the next task needs the usual global values again
-        if (kwargs and kwargs.pop(WRITABLE, False)) or writable_arrays.is_for_all_calls:
+        wants_writable = task.function.is_for_loop or writable_arrays.is_for_all_calls
+        if (kwargs and kwargs.pop(WRITABLE, False)) or wants_writable:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
         if kind == ACTOR:
             function, kind, args = actors.prepare(task, function, args)
@@ -396,7 +400,7 @@ class Runner:
             if len(values) < count and not self.is_forked:
                 raise RuntimeError("the function raised StopIteration")  # `map` swallowed it
         except BaseException:
-            self._failed_item = len(values)  # the values before the error
+            self._earlier_values = values
             event_loop.discard(values)
             raise
         return values

@@ -167,6 +167,11 @@ def observed(definition: Definition, expected: bytes) -> Definition:
     return _wrapped(definition, partial(_Observed, expected), definition.parts)
 
 
+def for_loop(definition: Definition) -> Definition:
+    """Return the definition of the same function; see `DefinedFunction.is_for_loop`."""
+    return _wrapped(definition, _ForLoop, definition.parts)
+
+
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
@@ -194,6 +199,13 @@ class _Observed(NamedTuple):
     """A pickled function whose tasks report what they use."""
 
     expected: bytes
+    data: bytes
+    buffers: Sequence[memoryview]
+
+
+class _ForLoop(NamedTuple):
+    """A pickled function of `parallelz.map`."""
+
     data: bytes
     buffers: Sequence[memoryview]
 
@@ -227,6 +239,9 @@ class DefinedFunction:
         Whether it has parts: large values for the function or its calls.
     expected
         What the client expects, if it caches the results. Known after `resolve`.
+    is_for_loop
+        Whether its tasks get writable arrays, and a chunk that fails reports the results of its
+        earlier items. Known after `resolve`.
     """
 
     def __init__(
@@ -242,6 +257,7 @@ class DefinedFunction:
         self._parts = _parts if parts is None else parts  # None: it is inside another one
         self.has_parts = bool(self._parts)
         self.expected = b""
+        self.is_for_loop = False
         self._pickled: Payload | None = Payload(data, tuple(frames))
         self._is_for_many = False
         self._loaded: object = None
@@ -388,6 +404,8 @@ class DefinedFunction:
             self._classes += [bring(*each) for each in loaded.classes]
         elif type(loaded) is _Observed:
             self.expected = loaded.expected
+        elif type(loaded) is _ForLoop:
+            self.is_for_loop = True
         else:
             return None
         return Payload(loaded.data, loaded.buffers)

@@ -133,8 +133,17 @@ class OpenFiles:
         for path in native_outputs.with_unsaved_data(self.native_outputs, self._objects):
             warn(_damage_text(path))
 
+    def resume(self) -> None:
+        """In the program, which has run meanwhile: flush, and disregard its own writes."""
+        for layers in self._plain.values():
+            with contextlib.suppress(OSError, ValueError):  # the program will meet that itself
+                layers[0].flush()
+        if self.native_outputs:
+            still_open = [each.fd for each in self.native_outputs if each.is_open()]
+            self.native_outputs = [*describe(still_open).values()]
+
     def warnings(self) -> list[str]:
-        """In the program, after the map: return a warning for each native file that changed."""
+        """In the program: return a warning for each native file that changed."""
         return [
             f"the file {each.path!r}, which your program has open, has changed during the map."
             " If tasks wrote through your program's object, data may be lost or damaged."

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
@@ -28,7 +30,7 @@ from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
 from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.cache import DefinitionCache, large_globals_of, name_of
-from parallelz.serialize.functions.definitions import Definition, with_classes
+from parallelz.serialize.functions.definitions import Definition, for_loop, with_classes
 from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
@@ -48,6 +50,19 @@ LOOP_COUNT_MAX = 30
 
 UserFunction = Callable[..., object] | Reference
 """What users can call on engines."""
+
+
+_is_for_loop = ContextVar("is_for_loop", default=False)
+
+
+@contextmanager
+def defining_for_loop() -> Iterator[None]:
+    """Mark the functions that the block submits; see `DefinedFunction.is_for_loop`."""
+    token = _is_for_loop.set(True)
+    try:
+        yield
+    finally:
+        _is_for_loop.reset(token)
 
 
 class Fixed(NamedTuple):
@@ -162,6 +177,8 @@ class Definitions:
         if isinstance(function, Fixed):
             return function.definition
         definition = self.plain(function)
+        if _is_for_loop.get():
+            definition = for_loop(definition)
         return self.initializers.wrap(definition) if self.initializers.entries else definition
 
     def plain(self, function: UserFunction | Definition) -> Definition:

@@ -1,0 +1,27 @@
+"""Imports libraries in an engine that waits for the next map, if no fork server has done so."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.preloading import importing
+from parallelz.engine.preloading.choice import shared_modules
+from parallelz.engine.preloading.search_path import watch_search_path
+from parallelz.engine.preloading.variables import watch_variables
+from parallelz.system.memory.gc_pause import collection_paused
+
+
+def import_ahead(options: EngineOptions) -> None:
+    """Import the common libraries of the program, unless this engine has inherited them."""
+    _, libraries = shared_modules(options)
+    if not libraries or not sys.modules.keys().isdisjoint(libraries):
+        return
+    # A task that needs a broken library will show its error.
+    with collection_paused(), contextlib.suppress(Exception), importing.without_own_modules():
+        for name in libraries:
+            importing.import_library(name)
+    watch_variables(libraries, os.environ)
+    watch_search_path(libraries)

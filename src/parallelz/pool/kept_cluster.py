@@ -1,0 +1,180 @@
+"""Keeps a local cluster from one `parallelz.map` to the next, but never its engines.
+
+Their replacements come from the fork server, or import libraries while the user reads the
+result. No client stays, so neither do the functions and data of the last map.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import sys
+import threading
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from parallelz.client.client import Client
+from parallelz.client.initializers import add_step
+from parallelz.cluster.for_pools import configure_workers, start_in_profile
+from parallelz.engine.preloading.choice import loaded_packages
+from parallelz.errors import EngineError, ParallelzError, RemoteError
+from parallelz.ipython_shell import is_interactive
+from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.workers import Workers, serving
+from parallelz.serialize.functions.definitions import builtin_task
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.system.processes.forks import disowned_by_forks
+from parallelz.system.processes.inherited_state import inherited_state
+from parallelz.system.processes.pids import process_started
+from parallelz.system.processes.process_groups import IS_POSIX
+from parallelz.system.python.lending import is_on_engine
+from parallelz.system.python.packages import package_listing
+
+IDLE_S = 300.0
+
+_LOCKS_DIRECTORY = not IS_POSIX
+"""Whether a working directory cannot be removed. Engines then enter it for a map."""
+
+_PLAIN_OPTIONS = frozenset(
+    ["n", "engines", "threads", "memory_limit", "hwm", "breakpoint_wait", "engine_timeout"]
+)
+"""Others may run the user's code too early, hold GPUs, or keep a history."""
+
+
+class _Idle(NamedTuple):
+    own: OwnCluster
+    origin: object
+    processes: object
+    timer: threading.Timer
+
+
+class _Keeper:
+    """Holds at most one cluster, and only while no map uses it; for any thread."""
+
+    def __init__(self) -> None:
+        self.disown()
+        disowned_by_forks(self)
+
+    def disown(self) -> None:
+        """Begin as in a new program."""
+        self._lock = threading.Lock()
+        self._idle: _Idle | None = None
+        self._has_mapped = False
+
+    def wants(self, options: Mapping[str, Any]) -> bool:
+        """Note a local map without forks; return whether another is likely to follow it."""
+        has_mapped, self._has_mapped = self._has_mapped, True
+        if _is_worker() or not _PLAIN_OPTIONS.issuperset(options):
+            return False
+        paths = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+        if _LOCKS_DIRECTORY and not all(map(os.path.isabs, paths)):
+            return False
+        return has_mapped or is_interactive()
+
+    def take(self, origin: object, sizes: range) -> OwnCluster | None:
+        """Return the cluster if it is as a new one would be; otherwise stop it."""
+        if (idle := self._swap(None)) is None:
+            return None
+        is_same = idle.origin == origin and idle.own.size in sizes
+        if is_same and idle.processes == _processes_of(idle.own):
+            return idle.own
+        _stop(idle)
+        return None
+
+    def keep(self, own: OwnCluster, origin: object) -> None:
+        """Hold a cluster whose engines have been replaced, for `IDLE_S`."""
+        timer = threading.Timer(IDLE_S, self.stop)
+        timer.name, timer.daemon = "parallelz-kept-cluster", True
+        timer.start()
+        _stop(self._swap(_Idle(own, origin, _processes_of(own), timer)))
+
+    def stop(self) -> None:
+        """Stop the cluster, if there is one."""
+        _stop(self._swap(None))
+
+    def _swap(self, new: _Idle | None) -> _Idle | None:
+        with self._lock:
+            old, self._idle = self._idle, new
+        if old is not None:
+            old.timer.cancel()
+        return old
+
+
+keeper = _Keeper()
+atexit.register(keeper.stop)
+
+
+@contextlib.contextmanager
+def kept_workers(options: Mapping[str, Any], size_max: int) -> Iterator[Workers]:
+    """Yield new engines, at least ``options["n"]``. A crash or Ctrl-C stops their cluster."""
+    origin = _origin_of(options)
+    own = keeper.take(origin, range(options["n"], size_max + 1)) or OwnCluster(options)
+    is_sound = False
+
+    def renew(client: Client) -> None:
+        nonlocal is_sound
+        is_sound = is_sound and _replace_engines(client)
+
+    with contextlib.ExitStack() as started:
+        started.callback(lambda: keeper.keep(own, origin) if is_sound else own.stop())
+        if not own.size:
+            _start(own)
+        with serving(own, started, before_close=renew) as workers:
+            if _LOCKS_DIRECTORY:
+                call: Call = (PLAIN, (os.getcwd(),), {})
+                add_step(workers.connection, builtin_task("enter_directory"), call, [])
+            try:
+                yield workers
+            except RemoteError as error:
+                is_sound = not isinstance(error, EngineError)
+                raise
+            is_sound = True
+
+
+def _start(own: OwnCluster) -> None:
+    configure_workers(own.cluster, is_kept=True)
+    if _LOCKS_DIRECTORY:
+        start_in_profile(own.cluster)
+    own.start()
+
+
+def _origin_of(options: Mapping[str, Any]) -> object:
+    """Return all that a cluster would get from this program now, apart from its size."""
+    installed = [each for each in sys.path if str(each).endswith("-packages")]
+    return (
+        {**options, "n": None},
+        inherited_state(),
+        [*sys.path],
+        package_listing(),
+        [os.stat(each).st_mtime_ns for each in installed if os.path.isdir(each)],
+        loaded_packages(),
+    )
+
+
+def _replace_engines(client: Client) -> bool:
+    """End all engines, whose tasks have ended or are cancelled; return whether that worked."""
+    try:
+        client.shutdown(restart=True, block=True)
+        client.connection.spin()
+    except (ParallelzError, IndexError):  # an engine has just died
+        return False
+    return not client.connection.ledger.awaited
+
+
+def _is_worker() -> bool:
+    """Return whether this process may be one of many, and may end without its exit handlers."""
+    module = sys.modules.get("multiprocessing")
+    return is_on_engine() or (module is not None and module.parent_process() is not None)
+
+
+def _processes_of(own: OwnCluster) -> object:
+    """Return a value that changes if the controller or the supervisor ends."""
+    launched = [own.cluster.controller, *own.cluster.engine_sets.values()]
+    return [(each.state, each.pid, process_started(each.pid)) for each in launched if each]
+
+
+def _stop(idle: _Idle | None) -> None:
+    if idle is not None:
+        with contextlib.suppress(ParallelzError, OSError):  # somebody has removed its files
+            idle.own.stop()

@@ -1,0 +1,261 @@
+"""`parallelz.imap`: the `imap` of a view, on workers that end with the loop."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import (
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+)
+from contextlib import ExitStack, suppress
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    Self,
+    SupportsIndex,
+    TypeVar,
+    Unpack,
+    overload,
+)
+
+from parallelz.client.maps.arguments import length_of
+from parallelz.client.maps.imap import LazyMapIterator
+from parallelz.client.maps.loop_display import LoopDisplay
+from parallelz.client.maps.seeds import Seed
+from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.client.wire.outgoing.definitions import defining_for_loop
+from parallelz.errors import ParallelzError
+from parallelz.pitfalls.linter import check_results
+from parallelz.pool.map_call import MapCall, RareOptions
+from parallelz.pool.map_errors import end_map
+from parallelz.pool.placement import Placement
+from parallelz.pool.workers import Workers
+from parallelz.serialize.exceptions import take_earlier_values
+from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.writable_arrays import with_writable_arrays
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
+
+if TYPE_CHECKING:
+    from parallelz.client.cache.calls import CacheChoice
+
+__tracebackhide__ = is_parallelz_error
+
+R = TypeVar("R")
+
+
+class Results(Iterator[R]):
+    """The iterator of `imap`. It is closed when it is dropped, and after a ``with`` block."""
+
+    def __init__(self, results: Generator[R, None, None]) -> None:
+        self._results = results
+
+    def __next__(self) -> R:
+        return next(self._results)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Cancel the remaining tasks, and end the workers."""
+        self._results.close()
+
+
+@overload
+def imap(
+    f: Callable[..., Coroutine[Any, Any, R]],
+    /,
+    *sequences: Iterable[object],
+    n: SupportsIndex | None = None,
+    ordered: bool = True,
+    seed: Seed | None = None,
+    cache: CacheChoice | None = None,
+    retries: int | None = None,
+    max_runtime: float | None = None,
+    return_exceptions: Literal[False] = False,
+    progress: bool = True,
+    label: str | None = None,
+    chunksize: SupportsIndex | None = None,
+    strict: bool | None = None,
+    context: object = None,
+    cluster_options: Mapping[str, Any] | None = None,
+    **flags: Unpack[RareOptions],
+) -> Results[R]: ...
+@overload
+def imap(
+    f: Callable[..., R],
+    /,
+    *sequences: Iterable[object],
+    n: SupportsIndex | None = None,
+    ordered: bool = True,
+    seed: Seed | None = None,
+    cache: CacheChoice | None = None,
+    retries: int | None = None,
+    max_runtime: float | None = None,
+    return_exceptions: Literal[False] = False,
+    progress: bool = True,
+    label: str | None = None,
+    chunksize: SupportsIndex | None = None,
+    strict: bool | None = None,
+    context: object = None,
+    cluster_options: Mapping[str, Any] | None = None,
+    **flags: Unpack[RareOptions],
+) -> Results[R]: ...
+@overload
+def imap(
+    f: Callable[..., object],
+    /,
+    *sequences: Iterable[object],
+    n: SupportsIndex | None = None,
+    ordered: bool = True,
+    seed: Seed | None = None,
+    cache: CacheChoice | None = None,
+    retries: int | None = None,
+    max_runtime: float | None = None,
+    return_exceptions: bool,
+    progress: bool = True,
+    label: str | None = None,
+    chunksize: SupportsIndex | None = None,
+    strict: bool | None = None,
+    context: object = None,
+    cluster_options: Mapping[str, Any] | None = None,
+    **flags: Unpack[RareOptions],
+) -> Results[Any]: ...
+
+
+def imap(
+    f: Callable[..., object],
+    /,
+    *sequences: Iterable[object],
+    n: SupportsIndex | None = None,
+    ordered: bool = True,
+    seed: Seed | None = None,
+    cache: CacheChoice | None = None,
+    retries: int | None = None,
+    max_runtime: float | None = None,
+    return_exceptions: bool = False,
+    progress: bool = True,
+    label: str | None = None,
+    chunksize: SupportsIndex | None = None,
+    strict: bool | None = None,
+    context: object = None,
+    cluster_options: Mapping[str, Any] | None = None,
+    **flags: Unpack[RareOptions],
+) -> Results[Any]:
+    """Call `f` on each item in parallel, and return an iterator over the results.
+
+    ::
+
+        for fit in parallelz.imap(fit_star, read_stars()):
+            save(fit)
+
+    The keywords, random numbers and cache entries are those of `map`. An error is raised in
+    place of its result, and ends the iteration. The workers end with the loop, also after
+    ``break``. If you keep the iterator in a variable, use it in a ``with`` block, or call its
+    ``close()``.
+
+    This call captures the globals of `f`, so tasks do not see what the loop changes later. Each
+    item is captured when it is read.
+
+    Parameters
+    ----------
+    *sequences
+        They may be endless. They are read while you take results, a few tasks per worker ahead.
+    ordered
+        False: yield results as they finish, so that a slow item does not hold up the others.
+    """
+    common = {
+        "seed": seed,
+        "cache": cache,
+        "retries": retries,
+        "max_runtime": max_runtime,
+        "label": label,
+    }
+    call = MapCall(
+        f,
+        sequences,
+        n,
+        progress,
+        return_exceptions,
+        chunksize,
+        strict,
+        context,
+        cluster_options,
+        {**common, **flags},
+    )
+    call.check("imap")
+    results = _run(call, is_ordered=ordered)
+    next(results, None)
+    return Results(results)
+
+
+def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
+    """Start the map and yield None; then yield its results."""
+    lengths = [length for length in map(length_of, call.sequences) if length is not None]
+    count = min(lengths, default=None)
+    if count == 0:
+        return
+    with Placement(call, count).workers() as workers, ExitStack() as shown:
+        with defining_for_loop():
+            results = workers.view.imap(
+                workers.function_for(call.f),
+                *call.sequences,
+                ordered=is_ordered,
+                chunksize=call.chunksize,
+                return_exceptions=call.return_exceptions,
+                strict=bool(call.strict),
+            )
+        shown.callback(_close, results, workers)
+        bar = None
+        if call.progress:
+            from parallelz.client.results.progress import Bar
+
+            label = workers.view.label or name_of(call.f)
+            bar = shown.enter_context(Bar(count or 0, "task", label))
+        display = LoopDisplay(workers.connection, results, bar)
+        shown.callback(display.finish)
+        with suppress(GeneratorExit):  # leaving the loop is no error
+            yield from _hand_over(None, workers)
+            has_values = False
+            for value in _values(call, results, workers):
+                has_values |= value is not None
+                display.count_result()
+                yield from _hand_over(with_writable_arrays(value), workers)
+            if not has_values:
+                check_results(call.f, [])
+
+
+def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterator[object]:
+    """Yield the results up to the first error, also those that its chunk had finished."""
+    try:
+        yield from itertools.chain(results)  # which hides its `close`
+    except (Exception, KeyboardInterrupt) as error:
+        end_map(error, workers, results._unfinished, call.sequences)
+        yield from take_earlier_values(error)
+        raise
+
+
+def _hand_over(value: object, workers: Workers) -> Iterator[object]:
+    """Yield to the program, whose own writes to its files then need no warning."""
+    files = workers.files
+    for text in files.warnings() if files else ():
+        warn_user(text, CorrectnessWarning)
+    try:
+        yield value
+    finally:
+        if files:
+            files.resume()
+
+
+def _close(results: LazyMapIterator, workers: Workers) -> None:
+    workers.cancel(task for task, _ in results._unfinished())
+    with suppress(ParallelzError):  # the cluster is gone
+        results.close()

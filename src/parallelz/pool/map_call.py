@@ -1,0 +1,186 @@
+"""The arguments of `parallelz.map` and `imap`, which are checked before any process starts."""
+
+from __future__ import annotations
+
+import difflib
+import json
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, SupportsIndex, TypedDict
+
+from parallelz.client.maps.arguments import check_keywords, check_lengths
+from parallelz.client.maps.partition import check_chunksize, check_sequences
+from parallelz.client.maps.seeds import streams_of
+from parallelz.client.results.joining import kind_of
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.client.views.flags import flags_of, options_of
+from parallelz.errors import ParallelzError
+from parallelz.options.values import integer_of
+from parallelz.pool.forks import check_context
+from parallelz.pool.own_cluster import OwnCluster
+from parallelz.protocol.safe_strings import brief_repr
+from parallelz.protocol.tags import TagValue
+from parallelz.settings import MAP_OPTIONS_VARIABLE
+from parallelz.system.output.warn_user import warn_user
+from parallelz.transport import task_cluster
+from parallelz.warning_categories import UsageWarning
+
+_NOT_FOR_ONE_CALL = {"after", "block", "bound", "follow", "keep", "timeout", "track"}
+
+_ADVICE = {  # on keywords of views and of other libraries
+    **dict.fromkeys(("n_jobs", "max_workers", "processes", "workers"), "Did you mean n?"),
+    **dict.fromkeys(("verbose", "progress_bar"), "Did you mean progress?"),
+    **dict.fromkeys(("return_as", "ordered"), "For results as they come, use parallelz.imap."),
+    **dict.fromkeys(
+        ("args", "kwargs"), "To give each call the same arguments, use functools.partial."
+    ),
+    **dict.fromkeys(
+        ("prefer", "backend"),
+        "Workers are always processes. For threads, use concurrent.futures.ThreadPoolExecutor.",
+    ),
+    "desc": "Did you mean label?",
+    "batch_size": "Did you mean chunksize?",
+    "timeout": "To limit the time of each item, pass max_runtime.",
+    "initializer": "To load something once in each worker, use functools.cache, or a Pool.",
+    "fail_fast": "The first error always ends this map.",
+    **{
+        name: f'Use cluster_options={{"{name}": ...}}.'
+        for name in ("memory_limit", "threads", "gpus_per_engine")
+    },
+    **dict.fromkeys(("engines", "host"), 'Use cluster_options={"engines": ..., "host": ...}.'),
+}
+
+
+class RareOptions(TypedDict, total=False):
+    """The options of a `LoadBalancedView` that the signatures of maps do not spell out."""
+
+    cores: int | None
+    labels: Iterable[str]
+    max_running: int | None
+    memory: int | str | None
+    priority: int
+    resources: Mapping[str, float]
+    retry_delay: float
+    tags: Mapping[str, TagValue]
+
+
+class MapCall(NamedTuple):
+    """What `parallelz.map` has been asked to do.
+
+    Attributes
+    ----------
+    flags
+        The options for the view. One that is None stays as the view has it.
+    """
+
+    f: Callable[..., object]
+    sequences: Sequence[Iterable[object]]
+    n: SupportsIndex | None
+    progress: bool
+    return_exceptions: bool
+    chunksize: SupportsIndex | None
+    strict: bool | None
+    context: object
+    cluster_options: Mapping[str, Any] | None
+    flags: Mapping[str, Any]
+
+    @property
+    def given_flags(self) -> dict[str, Any]:
+        """The flags that are not None."""
+        return {name: value for name, value in self.flags.items() if value is not None}
+
+    def check(self, method: str) -> None:
+        """Raise an error for bad arguments, and warn of doubtful ones."""
+        example = f"as in parallelz.{method}(function, items)"
+        if not callable(self.f):
+            raise TypeError(
+                f"the first argument of {method} must be a function, not {brief_repr(self.f)},"
+                f" {example}"
+            )
+        if not self.sequences:
+            raise TypeError(f"{method} needs at least one sequence, {example}")
+        check_sequences(method, self.sequences)
+        if self.n is not None and not integer_of(self.n):
+            kind = TypeError if integer_of(self.n) is None else ValueError
+            raise kind(
+                "n must be an int: 1 or more, -1 for all cores, or -2 for all but one, not"
+                f" {brief_repr(self.n)}"
+            )
+        if self.chunksize is not None:
+            check_chunksize(self.chunksize)
+        if self.cluster_options and not isinstance(self.cluster_options, Mapping):
+            raise TypeError(
+                'cluster_options must be a dict such as {"engines": "slurm"}, not'
+                f" {brief_repr(self.cluster_options)}"
+            )
+        self._check_flags(method)
+        check_lengths(self.sequences, strict=self.strict)
+        check_context(self.context)
+        own = {"n": self.n, "chunksize": self.chunksize, "strict": self.strict}
+        check_keywords(self.f, len(self.sequences), {**self.flags, **own})
+        self._warn_of_habits()
+
+    def _check_flags(self, method: str) -> None:
+        known = [name for name in flags_of(LoadBalancedView) if name not in _NOT_FOR_ONE_CALL]
+        for name in self.flags:
+            if name not in known:
+                raise _unknown_keyword(method, name, known)
+        flags = self.given_flags
+        for name, option in options_of(LoadBalancedView).items():
+            if name in flags:
+                option.check(flags[name])
+        streams_of(flags.get("seed"))
+        if "cache" in flags:
+            from parallelz.client.cache.calls import cache_of
+
+            cache_of(flags["cache"])
+
+    def _warn_of_habits(self) -> None:
+        progress: object = self.progress
+        if isinstance(progress, str) or callable(progress):
+            warn_user(
+                f"progress is only True or False, so {brief_repr(progress)} is not used. To"
+                " name the bar, pass label. For a bar of your own, loop over"
+                " parallelz.imap(..., progress=False)",
+                UsageWarning,
+            )
+        for each in self.sequences:
+            if (kind := kind_of(each)) and not kind.has_items:
+                warn_user(
+                    f"as in a loop, the items of a {type(each).__name__} are its columns or"
+                    " their labels. For its rows, pass table.itertuples() in pandas, or"
+                    " table.iter_rows() in polars. If you mean the columns, pass list(table)",
+                    UsageWarning,
+                )
+
+
+def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
+    own = ("chunksize", "cluster_options", "progress", "return_exceptions", "strict")
+    close = difflib.get_close_matches(name, [*own, *flags], 1)
+    sentences = (
+        f"{method}() got an unexpected keyword argument {name!r}.",
+        _ADVICE.get(name, f"Did you mean {close[0]}?" if close else ""),
+        f"If it is for your function, pass functools.partial(f, {name}=...)",
+    )
+    return TypeError(" ".join(filter(None, sentences)))
+
+
+def default_cluster_options() -> dict[str, Any]:
+    """Return the options that the environment holds; none in a task or in what it starts."""
+    text = os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
+    if not text or task_cluster.VARIABLE in os.environ:
+        return {}
+    try:
+        options = json.loads(text)
+    except ValueError:
+        options = None
+    if not isinstance(options, dict):
+        raise ValueError(
+            f"{MAP_OPTIONS_VARIABLE} must be a JSON object with double quotes, such as"
+            f' {{"engines": "slurm", "n": 8}}, not {brief_repr(text)}'
+        )
+    try:
+        OwnCluster(options).stop()
+    except (ParallelzError, TypeError, ValueError) as error:
+        raise ValueError(f"{MAP_OPTIONS_VARIABLE} has a bad option: {error}") from None
+    return options

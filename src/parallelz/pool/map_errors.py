@@ -1,0 +1,104 @@
+"""Completes the exception that ends a map: where the work stood, and what had finished."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import cast
+
+from parallelz.client.results.failure_table import add_item_note, numbers_text
+from parallelz.client.results.task_group import TaskRef, note_cancellation
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.errors import ClusterError, ParallelzError
+from parallelz.ids import parse_task_id
+from parallelz.pool.workers import Workers
+from parallelz.protocol.answers import EngineLoad, Overview
+from parallelz.protocol.messages import AskState
+from parallelz.protocol.safe_strings import arguments_text, counted, printable, span_text
+from parallelz.system.python.lending import is_on_engine
+
+ANSWER_TIMEOUT_S = 0.3
+"""For each of controller, engine and supervisor, so that Ctrl-C takes less than a second."""
+
+Unfinished = Callable[[], Iterator[tuple[TaskRef, range]]]
+"""Yields the tasks that have not ended, each with the numbers of its items."""
+
+
+def end_map(
+    error: BaseException,
+    workers: Workers,
+    unfinished: Unfinished,
+    sequences: Sequence[Iterable[object]],
+) -> None:
+    """Note on an exception which item it concerns, and cancel the remaining tasks."""
+    items = cast("Sequence[Sequence[object]]", sequences if are_in_memory(sequences) else ())
+    try:
+        if isinstance(error, KeyboardInterrupt):
+            # A second Ctrl-C only ends the look.
+            with contextlib.suppress(KeyboardInterrupt, ParallelzError):
+                _note_longest(error, workers.connection, unfinished, items)
+        elif isinstance(error, ParallelzError) and items:
+            add_item_note(error, items)  # a worker that has died cannot describe its item
+    finally:
+        if any(unfinished()) and not isinstance(error, ClusterError):
+            workers.cancel(task for task, _ in unfinished())
+            note_cancellation(error)
+
+
+def add_results(error: BaseException, results: dict[int, object]) -> None:
+    """Give an exception the finished results, without hiding an attribute of its own."""
+    attributes, name = vars(error), "parallelz_results"
+    # An error of a nested map comes with the results of that one.
+    is_nested = name in attributes and attributes.get("results") is attributes[name]
+    attributes[name] = results
+    if is_nested or not ("results" in attributes or hasattr(type(error), "results")):
+        name = "results"
+        attributes[name] = results
+    if results and not is_on_engine():
+        error.add_note(
+            f"{counted(len(results), 'result')} had finished, which this exception has as a"
+            f" dict, by item number: error.{name}, or at a prompt sys.last_value.{name}"
+        )
+
+
+def _note_longest(
+    error: BaseException,
+    connection: Connection,
+    unfinished: Unfinished,
+    sequences: Sequence[Sequence[object]],
+) -> None:
+    """Show the item that has run longest, and the lines at which it is."""
+    from parallelz.client.performance.stacks import EngineStacks, request_stacks
+
+    loads = _running_tasks(connection)
+    running = (
+        (load, items)
+        for (submission, index), items in unfinished()
+        if (load := loads.get(submission.first_number + index)) is not None
+    )
+    if not (found := [*itertools.islice(running, len(loads))]):
+        return
+    load, items = max(found, key=lambda each: each[0].for_s)
+    stacks = request_stacks(connection, [load.engine_id], timeout_s=ANSWER_TIMEOUT_S)
+    which = f"The chunk of items {numbers_text([items])}"
+    if len(items) == 1:
+        arguments = arguments_text([each[items[0]] for each in sequences])
+        which = f"Item {items[0]}" + (f" ({arguments})" if sequences else "")
+    lines = EngineStacks(load, stacks[load.engine_id]).lines()
+    heading = f"{which} had run longest, for {span_text(load.for_s)}{':' if lines else '.'}"
+    error.add_note(printable("\n".join([heading, *lines])))
+
+
+def _running_tasks(connection: Connection) -> dict[int, EngineLoad]:
+    """Return the engines that run tasks of this client, by the numbers of these tasks."""
+    request = connection.ask(lambda number: AskState(number, "overview"))
+    if not connection.wait(request.is_answered, ANSWER_TIMEOUT_S):
+        request.drop()
+        return {}
+    return {
+        parsed[1]: load
+        for load in request.take(Overview).engines
+        if (parsed := parse_task_id(load.task_id)) and parsed[0] == connection.session_id
+    }

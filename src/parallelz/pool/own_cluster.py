@@ -1,0 +1,117 @@
+"""Starts and stops a cluster that the user never sees."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Self
+
+from parallelz.client.client import Client
+from parallelz.client.wire.closing import at_fatal_signal
+from parallelz.cluster import Cluster
+from parallelz.cluster.for_pools import configure_workers
+from parallelz.errors import ClusterError
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning
+
+_DEFAULTS: Mapping[str, Any] = {"store": "none", "debug_memory": 0}  # nobody could read these
+
+
+class OwnCluster:
+    """A `Cluster` with these options, in a temporary directory unless they name a profile.
+
+    A ``with`` block stops it, but does not start it.
+
+    Attributes
+    ----------
+    size
+        How many engines it has started.
+    """
+
+    def __init__(self, options: Mapping[str, Any]) -> None:
+        self.size = 0
+        self._has_time_limit = "engine_timeout" in options
+        self._directory = ""  # to remove
+        options = {**_DEFAULTS, **options}
+        has_host = options.get("host") is not None
+        is_local = {options.get("engines"), options.get("controller")} <= {None, "local"}
+        with ExitStack() as cleanups:
+            if not (has_host or options.get("profile") or options.get("profile_dir")):
+                # Other hosts must see the connection files.
+                options["profile_dir"] = self._directory = tempfile.mkdtemp(
+                    prefix=".parallelz-pool-", dir=None if is_local else Path.home()
+                )
+                cleanups.callback(self._remove_directory)
+            self.cluster = Cluster(**options)
+            if not has_host:
+                configure_workers(self.cluster, pauses_with_parent=is_local)
+            self._cleanups = cleanups.pop_all()
+        self._ends_with_program = is_local and bool(self._directory)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self.keep_logs_for(error)
+        self.stop()
+
+    def after_stop(self, cleanup: Callable[[], object]) -> None:
+        """Call a function once all processes have ended. Call this before `start`."""
+        self._cleanups.callback(cleanup)
+
+    def start(self, *, has_engines: bool = True) -> None:
+        """Start the processes, without waiting for the engines."""
+        if not self._ends_with_program:
+            self._cleanups.callback(at_fatal_signal(self.stop))
+        self._cleanups.callback(self.cluster.stop_cluster_sync)
+        if has_engines:
+            self.cluster.start_cluster_sync()
+        else:
+            self.cluster.start_controller_sync()
+        self.size = sum(each.n for each in self.cluster.engine_sets.values())
+
+    @contextmanager
+    def connected(self) -> Iterator[Client]:
+        """Yield a new client once the engines are ready; of those in jobs, the first one."""
+        client = self.cluster.connect_client_sync()
+        try:
+            if self.size:
+                self._wait_for_engines(client)
+            yield client
+        finally:
+            client.connection.close("the pool has ended", ends_cluster=True)
+
+    def _wait_for_engines(self, client: Client) -> None:
+        sets = self.cluster.engine_sets.values()
+        is_queued = any(getattr(each, "runs_in_jobs", False) for each in sets)
+        has_told = False
+        while True:
+            try:
+                # Jobs may wait in the queue for hours, and some for the end of others.
+                self.cluster.wait_for_engines_sync(client, 1 if is_queued else self.size)
+            except TimeoutError as error:
+                if not is_queued or self._has_time_limit:
+                    raise
+                if not has_told:
+                    has_told = True
+                    warn_user(
+                        f"the pool keeps waiting for its first worker: {error}", ClusterWarning
+                    )
+            else:
+                return
+
+    def keep_logs_for(self, error: BaseException | None) -> None:
+        """Leave the directory if an error about the start sends the user to a file in it."""
+        if isinstance(error, ClusterError | TimeoutError) and self._directory in str(error):
+            self._directory = ""
+
+    def stop(self) -> None:
+        """End all processes, and remove the directory. Calling this again does nothing."""
+        self._cleanups.close()
+
+    def _remove_directory(self) -> None:
+        if self._directory:
+            shutil.rmtree(self._directory, ignore_errors=True)

@@ -1,0 +1,132 @@
+"""Decides where a map runs: in its block, on forks, on the kept cluster, or on a new one."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from typing import Any, NoReturn
+
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.cluster.for_pools import config_of, runs_this_python_in_jobs
+from parallelz.options.values import integer_of
+from parallelz.pitfalls.linter import check_open_files
+from parallelz.pool.blocks import Block, current_block
+from parallelz.pool.forks import Forks, may_fork
+from parallelz.pool.kept_cluster import keeper, kept_workers
+from parallelz.pool.map_call import MapCall, default_cluster_options
+from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.workers import Workers, serving
+from parallelz.system.machine.cores import cores
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning, CorrectnessWarning
+
+
+class CacheMiss(Exception):
+    """A map on `Placement.no_workers` has something to compute."""
+
+
+class Placement:
+    """Where one map runs, given the number of its items; None: that is not known."""
+
+    def __init__(self, call: MapCall, count: int | None) -> None:
+        self._call, self._count = call, count or sys.maxsize
+        self._block = current_block() if call.cluster_options is None else None
+        self._options = options = dict(call.cluster_options or {})
+        n = call.n or options.get("n")
+        if call.cluster_options is None and self._block is None:
+            options.update(default_cluster_options())
+            n = options.get("n", n)  # the user of a script knows where it runs
+        self._is_local = self._block is None and _is_local(options)
+        self._n = integer_of(n) or -1
+        if self._is_local and self._n < 0:
+            self._n = max(cores() + 1 + self._n, 1)
+        if self._n > 0 and (n is None or integer_of(n) is not None):
+            options["n"] = min(self._n, self._count)
+
+    @contextmanager
+    def workers(self) -> Iterator[Workers]:
+        """Yield the workers, whose view has the options of the map."""
+        with ExitStack() as started, self._start(started) as workers:
+            yield workers._replace(view=workers.view.with_flags(**self._call.given_flags))
+
+    def may_spare_jobs(self) -> bool:
+        """Return whether to try the cache with `no_workers` first."""
+        if self._block or self._is_local or not self._call.flags.get("cache"):
+            return False
+        with OwnCluster(self._options) as own:
+            return runs_this_python_in_jobs(own.cluster)
+
+    @contextmanager
+    def no_workers(self) -> Iterator[Workers]:
+        """Yield a view that finds cached results, and raises `CacheMiss` for any other."""
+        with OwnCluster({}) as own:
+            own.start(has_engines=False)
+            with own.connected() as client:
+                client.connection.definitions.versions.expects_others = lambda: False
+                yield Workers(_CacheOnlyView(client, None).with_flags(**self._call.given_flags))
+
+    def _start(self, started: ExitStack) -> AbstractContextManager[Workers]:
+        if self._block is not None:
+            check_open_files(self._call.f, None)
+            return nullcontext(self._limited(self._block))
+        own = started.enter_context(OwnCluster(self._options))
+        if may_fork(own.cluster, self._call.context, is_expected=False):
+            return self._forked(own, started)
+        check_open_files(self._call.f, None)
+        if self._is_local and keeper.wants(self._options):
+            started.close()
+            return kept_workers(self._options, self._n)
+        own.start()
+        self._warn_if_alone(own)
+        return serving(own, started)
+
+    def _limited(self, block: Block) -> Workers:
+        view = block.workers.view
+        n = self._n if self._n > 0 else max(len(view) + 1 + self._n, 1)
+        if self._n == -1 or n >= min(block.size_max, self._count, view.max_running or n + 1):
+            return block.workers
+        return block.workers._replace(view=view.with_flags(max_running=n))
+
+    @contextmanager
+    def _forked(self, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
+        call = self._call
+        roots = [call.f, *call.sequences]
+        forks = Forks(own.cluster, roots, is_for_one_call=True, context=call.context)
+        own.after_stop(forks.heritage.close)
+        assert forks.resources is not None
+        files = forks.resources.files
+        try:
+            check_open_files(call.f, forks.resources)
+            own.start()
+            with serving(own, started, forks.heritage) as workers:
+                yield workers._replace(files=files)
+        finally:
+            forks.resources = None  # so that the program's files close when it drops them
+            for text in files.warnings():
+                warn_user(text, CorrectnessWarning)
+
+    def _warn_if_alone(self, own: OwnCluster) -> None:
+        """Warn if a launcher has chosen one worker, because nobody has given a number."""
+        config = config_of(own.cluster)
+        is_chosen = config is not None and (config.cluster.n or config.cluster.n_max)
+        if own.size == 1 < self._count and not (
+            is_chosen or self._options.keys() & {"n", "n_max"}
+        ):
+            warn_user("this map gets only one worker. For more, pass n", ClusterWarning)
+
+
+class _CacheOnlyView(LoadBalancedView):
+    def _submitter(self) -> Callable[..., NoReturn]:
+        def submit(*_: object) -> NoReturn:
+            raise CacheMiss
+
+        return submit
+
+
+def _is_local(options: Mapping[str, Any]) -> bool:
+    """Return whether the workers run on this computer, as far as the options say."""
+    is_elsewhere = any(
+        options.get(name) for name in ("host", "profile", "profile_dir", "n_max")
+    )
+    return not is_elsewhere and options.get("engines") in (None, "local")
