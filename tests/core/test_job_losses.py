@@ -7,15 +7,13 @@ import math
 import pytest
 
 from parallelz.core.job_losses import advice_on_job
-from parallelz.engine.shared_state import TERMINATED
 from parallelz.protocol.messages import EngineDied, PeerInfo
-from parallelz.protocol.states import ORPHANED
 
 IN_JOB = PeerInfo("node", "id", 1, job="77")
 
 
 @pytest.mark.parametrize(
-    "death", [EngineDied("e", TERMINATED, 1), EngineDied("e", ORPHANED, 1), EngineDied("e", "")]
+    "death", [EngineDied("e", "", 1, is_terminated=True), EngineDied("e", "")]
 )
 def test_the_end_of_a_job_is_named_with_its_remedy(death: EngineDied) -> None:
     assert "has reached its time limit" in advice_on_job(IN_JOB, death, -20.0)
@@ -26,4 +24,5 @@ def test_the_end_of_a_job_is_named_with_its_remedy(death: EngineDied) -> None:
 
 
 def test_a_crash_is_not_blamed_on_the_job() -> None:
-    assert not advice_on_job(IN_JOB, EngineDied("e", "killed by signal 11 (SIGSEGV)", 1), 0.0)
+    cause = "killed by signal 11 (SIGSEGV)\nsolver: installed a handler for SIGTERM"
+    assert not advice_on_job(IN_JOB, EngineDied("e", cause, 1), 0.0)

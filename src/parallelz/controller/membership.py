@@ -446,7 +446,12 @@ class Membership:
         if supervisor is not None and supervisor.control.routing_id is not None:
             return  # the supervisor reports the end of the process
         if session.role == "engine":
-            death = EngineDied(session.id, goodbye.reason, goodbye.started_count)
+            death = EngineDied(
+                session.id,
+                goodbye.reason,
+                goodbye.started_count,
+                is_terminated=goodbye.is_terminated,
+            )
             self.lose(session, death, now_s)
         elif session.role != "recorder":
             self._forget(session, goodbye.reason, now_s)

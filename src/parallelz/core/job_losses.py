@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from parallelz.protocol.messages import EngineDied, PeerInfo
-from parallelz.protocol.states import ORPHANED
 
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 
@@ -16,8 +15,8 @@ def advice_on_job(engine: PeerInfo, death: EngineDied, left_s: float) -> str:
     `left_s` is the time until the job's limit; it is infinite if that is unknown.
     """
     # A batch system sends SIGTERM, or kills the supervisor, too.
-    lacks_supervisor = death.cause == ORPHANED or death.started_count < 0
-    if not engine.job or not ("SIGTERM" in death.cause or lacks_supervisor):
+    lacks_supervisor = death.started_count < 0
+    if not engine.job or not (death.is_terminated or lacks_supervisor):
         return ""
     if left_s <= CLOCK_MARGIN_S:
         return (

@@ -268,7 +268,8 @@ class IoThread:
         if self._orphaned_s < math.inf or self._shared.stop_reason == LEAKED:
             hand_over(self._results, self._control, poller, self._shared.io_waker)
         count = -1 if self._parent is None else self._shared.started.count
-        self._control.put(Goodbye(self._shared.stop_reason, count))
+        reason = self._shared.stop_reason
+        self._control.put(Goodbye(reason, count, reason in (TERMINATED, ORPHANED)))
         self._control.flush()
         if not is_out or self._must_crash:
             give_up_s = time.monotonic() + TASK_GRACE_S

@@ -799,6 +799,7 @@ class Goodbye(Message, frozen=True):
 
     reason: str
     started_count: int = -1  # how many tasks an engine has ever started; -1: unknown
+    is_terminated: bool = False  # as in `EngineDied`
 
 
 class DropTasks(Message, frozen=True):
@@ -938,6 +939,7 @@ class EngineDied(Message, frozen=True):
     finished: list[TaskFinished] = []  # results that it may not have sent
     frame_count: int = 0  # of all these results
     killed_bytes: int = 0  # the size of its task, if the kernel killed it for lack of memory
+    is_terminated: bool = False  # by SIGTERM, or because its supervisor was gone
 
 
 class Leaving(Message, frozen=True):

@@ -396,7 +396,7 @@ class Supervisor:
                 cause = f"{cause}: {last_line} ({path})"
         logger.info("= engine with pid %d ended: %s", child.pid, cause)
         words = child.last_words(self._plan.log_dir)
-        self._report(child, f"{cause}\n{words}" if words else cause, link)
+        self._report(child, f"{cause}\n{words}" if words else cause, code, link)
         if code not in FINAL_CODES:
             self._ack_by_s = time.monotonic() + TELL_TIMEOUT_S
         if self._stop_reason or self._is_draining:
@@ -423,7 +423,9 @@ class Supervisor:
             self._slots.give_back(child.slot)
         child.close()
 
-    def _report(self, child: Child, cause: str, link: PeerLink[ToSupervisor]) -> None:
+    def _report(
+        self, child: Child, cause: str, code: int, link: PeerLink[ToSupervisor]
+    ) -> None:
         """Report a death, with the results that the controller may lack."""
         started = child.started
         finished: list[TaskFinished] = []
@@ -441,6 +443,7 @@ class Supervisor:
             finished,
             len(buffers),
             child.killed_bytes,
+            is_terminated=code == -signal.SIGTERM and not child.end_reason,
         )
         link.put(death, buffers)
 
