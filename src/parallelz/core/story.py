@@ -25,7 +25,6 @@ from parallelz.core.task import Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import (
-    HAS_BEEN_RUNNING,
     NO_ENGINES,
     EngineQueue,
     QueueStatus,
@@ -397,7 +396,7 @@ def _why_placed(scheduler: Scheduler, batch: Batch, before_count: int, now_s: fl
         usual_s = scheduler.roster.duration_s(batch.digest)
         is_usual = usual_s is not None and ran_s <= OVERRUN_MAX * usual_s
         usual = f" of about {span_text(usual_s)}" if is_usual and usual_s else ""
-        return f"{HAS_BEEN_RUNNING} {engine.id} for {span_text(ran_s)}{usual}{asked}"
+        return f"has been running on engine {engine.id} for {span_text(ran_s)}{usual}{asked}"
     place = count_of(before)
     start = _start(left_s(scheduler.roster, engine, before, now_s))
     return (

@@ -11,7 +11,6 @@ from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import Reply, Usage
 
-HAS_BEEN_RUNNING = "has been running on engine"  # in the answer to "why"
 NO_ENGINES = "there are no engines"
 """The end of the sentence about a task that waits for the first engine."""
 

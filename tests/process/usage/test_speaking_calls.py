@@ -100,6 +100,24 @@ def test_a_bar_that_stands_still_names_earlier_tasks(rc, gate, monkeypatch):
     earlier.get()
 
 
+def test_a_bar_gives_no_reason_while_its_task_or_an_earlier_stage_runs(lv, gate):
+    first = lv.map_async(wait_at, [gate], keep=True)
+    second = lv.map_async(str, first)
+    while "has been running" not in lv.client.why(second.msg_ids[0]):
+        first.wait(0.01)
+    reasons = []
+    for result in first, second:
+        progress = call_display._Progress(result, "")
+        progress._ask()
+        while progress._questions:
+            result.wait(0.01)
+            progress._explain()
+        reasons.append(progress._bar.reason)
+    gate.touch()
+    second.get()
+    assert reasons == ["", ""]
+
+
 def test_a_bar_counts_the_failures_inside_chunks(lv, capsys):
     lv.map_sync(int, "1x2y3z", chunksize=3, return_exceptions=True, progress=True)
     assert "3 failures" in capsys.readouterr().err
