@@ -6,7 +6,7 @@ from parallelz.protocol.messages import EngineDied, PeerInfo
 
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 
-_RETRIES = "To run such tasks again in the next job, use load_balanced_view(retries=2)"
+_RETRIES = "To run such tasks again in the next job, pass retries=2 to parallelz.map or a view"
 
 
 def advice_on_job(engine: PeerInfo, death: EngineDied, left_s: float) -> str:
