@@ -12,6 +12,7 @@ from helpers_systems import OWN_TERMINAL, press_ctrl_c
 from helpers_variants import extended
 
 from parallelz.cli import common, demo
+from parallelz.cli.demo_work import FileCounts
 
 COMMAND = (
     sys.executable,
@@ -22,6 +23,7 @@ COMMAND = (
     "2",
 )
 TIMEOUT_S = 120.0
+FOUND = "Found 39 of 40 results of sample_error in the cache\n"
 
 
 @pytest.mark.slow
@@ -37,14 +39,15 @@ def test_the_demo_reports_and_leaves_a_picture_and_a_database(
         timeout=TIMEOUT_S,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout.count("   check  ") == 3
-    assert len(done.stdout.splitlines()) <= 45
+    assert (done.returncode, done.stderr) == (0, FOUND)
+    assert done.stdout.count("   check  ") == 5
+    assert len(done.stdout.splitlines()) <= 35
     assert {path.name for path in tmp_path.iterdir()} == {"imports.png", "history.sqlite"}
     assert (tmp_path / "imports.png").read_bytes().startswith(b"\x89PNG")
     with closing(sqlite3.connect(tmp_path / "history.sqlite")) as database:
         (count,) = database.execute("SELECT count(*) FROM tasks").fetchone()
-    assert count > int(files) // 3
+    assert count > 1
+    assert f" {count}, with " in done.stdout
 
 
 @pytest.mark.slow
@@ -70,9 +73,18 @@ def test_an_interrupt_ends_it_with_one_line(tmp_path: Path, after: str) -> None:
     # With `-m`, Python ends by the signal if that arrived inside an `exec`, for example while a
     # dataclass was being defined, even if the exception was handled. To shells, it is the same.
     assert process.returncode in (common.INTERRUPTED, -signal.SIGINT)
-    assert said.strip().splitlines() == [
+    assert said.removeprefix(FOUND).strip().splitlines() == [
         "ipclusterz demo: interrupted; everything that it started has ended"
     ]
+
+
+@pytest.mark.process
+def test_a_sweep_in_which_no_worker_dies_fails_its_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(demo, "SAMPLE_SIZES", [1])
+    with pytest.raises(demo.DemoError, match="only that item was lost"):
+        demo.resume_sweep(1, [FileCounts("a.py", 0, 0, 7, (), is_parsed=True)], tmp_path)
 
 
 def test_what_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

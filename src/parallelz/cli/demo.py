@@ -1,9 +1,9 @@
-"""``ipclusterz demo``: analyses Python's standard library on a cluster, and prints a report.
+"""``ipclusterz demo``: analyses Python's standard library in parallel, and prints a report.
 
-It starts a cluster in a separate profile directory, runs the four steps below, checks each
-against a serial computation, and always stops what it started. It leaves two files in the
-output directory: a picture and the database. The report goes to stdout; progress bars go to
-stderr, and only to a terminal.
+It runs the three steps below, checks the results of each, and always stops what it started. Its
+cache and its cluster's profile are temporary. It leaves two files in the output directory: a
+picture and the database. The report goes to stdout; progress bars go to stderr, and only to a
+terminal.
 """
 
 from __future__ import annotations
@@ -14,13 +14,11 @@ import os
 import platform
 import shutil
 import sqlite3
-import statistics
 import sys
 import time
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing
-from datetime import datetime, timedelta
+from functools import partial
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
@@ -28,6 +26,7 @@ from tempfile import TemporaryDirectory
 
 from tqdm import tqdm
 
+import parallelz
 from parallelz import settings
 from parallelz.cli import common
 from parallelz.cli.demo_work import (
@@ -36,35 +35,38 @@ from parallelz.cli.demo_work import (
     count_file,
     library_files,
     library_root,
+    sample_error,
 )
 from parallelz.client.client import Client
 from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.cluster import Cluster
-from parallelz.errors import ParallelzError
+from parallelz.errors import EngineError, ParallelzError
 from parallelz.system.processes.own_process import quoted_for_user
 
 OUTPUT_DIR = "parallelz-demo"
 PROFILE = "profile"  # of our own, in a temporary directory
 NEEDED = ("numpy", "networkx", "matplotlib")
-FILES_PER_TASK = 8
+SAMPLE_SIZES = range(10, 410, 10)
+FATAL_ITEM = 25
 COUNTED = ("definitions", "names", "lines")
 
 
 class DemoError(ParallelzError):
-    """A result differs from the serial one, or a package is not installed."""
+    """A check has failed, or a package is not installed."""
 
 
 def demo(args: argparse.Namespace) -> int:
     """Run the demo; return the exit status."""
     common.end_on_signals()
+    os.environ.pop("PARALLELZ_MAP_OPTIONS", None)  # a demo must not submit jobs
     try:
         check_needed()
         output_dir = Path(args.output or OUTPUT_DIR)
         output_dir.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(prefix="parallelz-demo-") as own_dir:
             try:
-                _run_on_cluster(args.n, args.files, Path(own_dir), output_dir)
+                _run_steps(args.n, args.files, Path(own_dir), output_dir)
             except (ParallelzError, TimeoutError):
                 _keep_logs(Path(own_dir) / PROFILE, output_dir)
                 raise
@@ -87,111 +89,89 @@ def check_needed() -> None:
         raise DemoError(f"the demo needs {names}: pip install {' '.join(missing)}")
 
 
-def _run_on_cluster(
-    engine_count: int, file_count: int | None, own_dir: Path, output_dir: Path
-) -> None:
-    profile_dir = own_dir / PROFILE
-    build_dir = own_dir / "build"
-    build_dir.mkdir()
+def _run_steps(n: int, file_count: int | None, own_dir: Path, output_dir: Path) -> None:
     root = library_root()
     files = library_files(root)
     files = files[:: math.ceil(len(files) / (file_count or len(files)))]  # of all sizes
     print(f"parallelz {version('parallelz')} analyses the standard library of your Python")
     print()
-    started_s = time.perf_counter()
-    with Cluster(n=engine_count, profile_dir=profile_dir) as rc:
+    _say("workers", f"{n} on {parallelz.cores()} cores")
+    # Reading all of it once also warms the disk cache for the later steps.
+    size = sum(len((root / file).read_bytes()) for file in files)
+    origin = f"Python {platform.python_version()}, in {root}"
+    _say("input", f"{len(files):,} files, {size / 1e6:.1f} MB, {origin}")
+    counts = map_files(n, root, files)
+    resume_sweep(n, counts, own_dir)
+    _title("3. Graph: on a Cluster, compile all modules, each after those that it imports")
+    _code(
+        "with parallelz.Cluster() as rc: submit_graph(rc.load_balanced_view(), imports, jobs)"
+    )
+    (build_dir := own_dir / "build").mkdir()
+    with Cluster(n=n, profile_dir=own_dir / PROFILE) as rc:
         try:
-            ready_s = time.perf_counter() - started_s
-            _say("engines", f"{len(rc)} on {os.cpu_count()} cores, ready after {ready_s:.2f} s")
-            # Reading all of it once also warms the disk cache for the later steps.
-            size = sum(len((root / file).read_bytes()) for file in files)
-            origin = f"Python {platform.python_version()}, in {root}"
-            _say("input", f"{len(files):,} files, {size / 1e6:.1f} MB, {origin}")
-            counts = map_files(rc, root, files)
-            share_array(rc, counts)
-            results = run_graph(rc, counts, root, build_dir, output_dir)
-            query_history(rc, results)
+            run_graph(rc, counts, root, build_dir, output_dir)
         finally:
             common.ignore_signals()
-    _keep_database(profile_dir, output_dir)
+    _keep_database(own_dir / PROFILE, output_dir)
     print()
-    print("The cluster has been stopped. To start your own, see: ipclusterz start --help")
+    print("Now try it on a loop of your own: results = parallelz.map(function, items)")
 
 
-def map_files(rc: Client, root: Path, files: Sequence[str]) -> list[FileCounts]:
-    """Count in every file, with the cluster and without, and compare."""
-    _title("1. Map: parse all files, each on an engine that is free")
-    _code("lv.map_async(count_file, roots, files, chunksize=8)")
+def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
+    """Count in every file, with a map and with a loop, and compare."""
+    _title("1. Map: parse all files")
+    _code("counts = parallelz.map(count_file, roots, files)")
     roots = [str(root)] * len(files)
     started_s = time.perf_counter()
-    pending = rc.load_balanced_view().map_async(
-        count_file, roots, files, chunksize=FILES_PER_TASK
-    )
-    _watch(pending)
-    counts = pending.get()
+    counts = parallelz.map(count_file, roots, files, n=n, progress=sys.stderr.isatty())
     parallel_s = time.perf_counter() - started_s
     started_s = time.perf_counter()
-    shown = tqdm(files, desc="serial", unit="file", disable=not sys.stderr.isatty())
+    shown = tqdm(files, desc="plain loop", unit="file", disable=not sys.stderr.isatty())
     expected = [count_file(str(root), file) for file in shown]
     serial_s = time.perf_counter() - started_s
-    _check("the counts", counts == expected)
-    for name in COUNTED:
-        _say(name, f"{sum(getattr(each, name) for each in expected):,}")
-    _say(
-        "not Python",
-        f"{sum(not each.is_parsed for each in expected)} test files with deliberate mistakes",
-    )
-    _say("serial", f"{serial_s:.2f} s in one process")
-    _say("parallel", f"{parallel_s:.2f} s, {serial_s / parallel_s:.2f} times as fast")
-    _say("check", "both results are equal")
-    return expected
+    totals = {name: sum(getattr(each, name) for each in counts) for name in COUNTED}
+    _say("found", ", ".join(f"{total:,} {name}" for name, total in totals.items()))
+    _say("plain loop", f"{serial_s:.2f} s")
+    _say("map", f"{parallel_s:.2f} s with its start, {serial_s / parallel_s:.2f} times as fast")
+    _check("the results equal those of the loop", counts == expected)
+    return counts
 
 
-def share_array(rc: Client, counts: Sequence[FileCounts]) -> None:
-    """Standardise the counts in the engines' namespaces, and compare."""
-    import numpy as np
+def resume_sweep(n: int, counts: Sequence[FileCounts], own_dir: Path) -> None:
+    """Lose a worker in a seeded sweep, resume that, and compare it with a run on one worker."""
+    _title("2. Sweep: how well do random samples of the files estimate their mean length?")
+    _code("parallelz.map(sample_error, sizes, seed=1, cache=True, return_exceptions=True)")
+    (trap := own_dir / "trap").touch()
+    traps = [trap if index == FATAL_ITEM else None for index in range(len(SAMPLE_SIZES))]
+    work = partial(sample_error, [each.lines for each in counts])
+    sweep = partial(parallelz.map, work, SAMPLE_SIZES, traps, seed=1, progress=False)
+    cache = own_dir / "cache"
 
-    _title("2. Namespaces: keep parts of an array on the engines, and compute there")
-    parsed = [each for each in counts if each.is_parsed]
-    array = np.array([[getattr(each, name) for name in COUNTED] for each in parsed], float)
-    dv = rc[:]
-    with dv.temp_flags(block=True):
-        _code('dv.scatter("counts", array)')
-        dv.scatter("counts", array)
-        dv.execute("total, squares = counts.sum(axis=0), (counts**2).sum(axis=0)")
-        mean = np.sum(np.asarray(dv["total"]), axis=0) / len(array)
-        spread = np.sqrt(np.sum(np.asarray(dv["squares"]), axis=0) / len(array) - mean**2)
-        dv.push({"mean": mean, "spread": spread})
-        _code('dv.execute("scores = (counts - mean) / spread")')
-        dv.execute("scores = (counts - mean) / spread")
-        _code('scores = dv.gather("scores")')
-        scores = np.asarray(dv.gather("scores"))
-        dv.execute("row_count = len(scores)")
-        row_counts = dv["row_count"]
-    expected = (array - array.mean(axis=0)) / array.std(axis=0)
-    _check("the scores", scores.shape == expected.shape and np.allclose(scores, expected))
-    _say("array", f"{array.shape[0]:,} x {array.shape[1]}, rows on the engines: {row_counts}")
-    typical = ", ".join(f"{m:.0f} {name}" for m, name in zip(mean, COUNTED, strict=True))
-    _say("average file", typical)
-    row, column = np.unravel_index(np.abs(scores).argmax(), scores.shape)
-    _say(
-        "most unusual",
-        f"{parsed[row].path}, {abs(scores[row, column]):.0f} standard deviations from the"
-        f" average number of {COUNTED[column]}",
-    )
-    _say("check", "the result equals that of one process")
+    first = sweep(n=n, cache=cache, return_exceptions=True)
+    lost = [index for index, each in enumerate(first) if isinstance(each, EngineError)]
+    _say("first run", f"a worker was killed in item {FATAL_ITEM} of {len(first)}")
+    _check("only that item was lost", lost == [FATAL_ITEM])
+
+    second = sweep(n=n, cache=cache)
+    computed = [index for index, each in enumerate(second) if each != first[index]]
+    _say("second run", f"{len(second) - len(computed)} results came from the cache")
+    _check("only the lost item was computed", computed == lost)
+
+    errors = [each.lines for each in second]
+    alone = [each.lines for each in sweep(n=1)]
+    ends = (f"{errors[end]:.1f} lines with {SAMPLE_SIZES[end]} files" for end in (0, -1))
+    _say("typical error", ", ".join(ends))
+    _check("one worker without the cache gives exactly the same numbers", alone == errors)
 
 
 def run_graph(
     rc: Client, counts: Sequence[FileCounts], root: Path, build_dir: Path, output_dir: Path
-) -> dict[str, AsyncResult]:
+) -> None:
     """Compile the modules of the library, each after those it imports, and draw it."""
     import networkx
 
     from parallelz.cli.demo_graph import check_sizes, graph_jobs, import_graph
 
-    _title("3. Graph: compile all modules, each after those that it imports")
-    _code("results = submit_graph(lv, imports, jobs)")
     graph = import_graph(counts)
     view = rc.load_balanced_view()
     started_s = time.perf_counter()
@@ -216,36 +196,6 @@ def run_graph(
     )
     _say("check", "no task started too early, and all sizes are right")
     _say("picture", str(picture))
-    return results
-
-
-def query_history(rc: Client, results: dict[str, AsyncResult]) -> None:
-    """Ask the database about the tasks of the graph."""
-    _title("4. History: look up the tasks in the database")
-    _code('rc.db_query({"name": "compile_node"}, keys=[...])')
-    rows = rc.db_query(
-        {"name": "compile_node", "status": "ok"},
-        keys=["msg_id", "engine_id", "started", "completed"],
-    )
-    nodes: dict[str, str] = {result.msg_ids[0]: node for node, result in results.items()}
-    _check("the tasks", {row["msg_id"] for row in rows} == nodes.keys())
-    by_engine = sorted(Counter(str(row["engine_id"]) for row in rows).items())
-    shares = ", ".join(f"{count} on engine {engine}" for engine, count in by_engine)
-    _say("tasks", shares)
-    ran_ms = {str(row["msg_id"]): _ran_ms(row) for row in rows}
-    slowest = max(ran_ms, key=lambda task_id: ran_ms[task_id])
-    _say(
-        "slowest",
-        f"{nodes[slowest]} took {ran_ms[slowest]:.0f} ms;"
-        f" the median is {statistics.median(ran_ms.values()):.1f} ms",
-    )
-
-
-def _ran_ms(row: Mapping[str, object]) -> float:
-    started, completed = row["started"], row["completed"]
-    assert isinstance(started, datetime)
-    assert isinstance(completed, datetime)
-    return (completed - started) / timedelta(milliseconds=1)
 
 
 def _keep_logs(profile_dir: Path, output_dir: Path) -> None:
@@ -292,9 +242,10 @@ def _say(name: str, text: str) -> None:
     print(f"   {name:<18}{text}", flush=True)
 
 
-def _check(what: str, ok: object) -> None:
-    if not ok:
-        raise DemoError(f"{what} of the cluster and of one process are not the same")
+def _check(claim: str, is_true: object) -> None:
+    if not is_true:
+        raise DemoError(f"this check has failed: {claim}")
+    _say("check", claim)
 
 
 def _watch(result: AsyncResult) -> None:

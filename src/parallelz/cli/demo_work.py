@@ -1,8 +1,8 @@
 """The functions that engines run for ``ipclusterz demo``. Engines import this module.
 
-The input is Python's standard library. `count_file` reads one of its files. `compile_node`
-processes one node of the graph of imports, and reads the files that earlier nodes have written.
-Nothing here depends on clusters.
+The input is Python's standard library. `count_file` reads one of its files. `sample_error`
+draws random samples of their lengths. `compile_node` processes one node of the graph of
+imports, and reads the files that earlier nodes have written.
 """
 
 from __future__ import annotations
@@ -10,11 +10,17 @@ from __future__ import annotations
 import ast
 import json
 import marshal
+import os
 import sysconfig
 import warnings
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
+
+import parallelz
+from parallelz.system.processes.process_signals import SIGKILL, send_signal
+
+SAMPLE_COUNT = 2000  # of each size
 
 NOT_PARSED = (SyntaxError, ValueError, RecursionError, MemoryError)
 """The errors of `ast` and `compile` for invalid or too deeply nested code."""
@@ -49,6 +55,13 @@ class FileCounts(NamedTuple):
     lines: int
     imports: tuple[str, ...]
     is_parsed: bool
+
+
+class Deviation(NamedTuple):
+    """How far the mean length of a sample of files typically is from that of all files."""
+
+    lines: float
+    stamp: bytes  # differs in each computation, so an equal one has come from the cache
 
 
 class NodeSize(NamedTuple):
@@ -96,6 +109,15 @@ def count_file(root: str, path: str) -> FileCounts:
             definition_count += 1
     imports = tuple(sorted(set(_imports(tree, path))))
     return FileCounts(path, definition_count, len(names), line_count, imports, is_parsed=True)
+
+
+def sample_error(lengths: Sequence[int], size: int, trap: Path | None) -> Deviation:
+    """Draw samples of one size. If the file `trap` exists, remove it and kill this process."""
+    if trap is not None and trap.exists():
+        trap.unlink()
+        send_signal(os.getpid(), SIGKILL)
+    samples = parallelz.rng().choice(lengths, (SAMPLE_COUNT, size))
+    return Deviation(float(samples.mean(axis=1).std()), os.urandom(8))
 
 
 def module_name(path: str) -> str:

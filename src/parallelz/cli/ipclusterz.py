@@ -214,7 +214,7 @@ example: list them with their progress, and delete one
 exit status: 0 success, even if there are none, 1 failure, 2 wrong option
 """,
     "demo": """\
-Show what a cluster can do, by analysing Python's own library.
+Show what parallelz can do, by analysing Python's own library.
 
 example: use two engines
 
