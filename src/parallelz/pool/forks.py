@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import importlib
+import itertools
 import logging
 import os
 import sys
@@ -42,7 +43,17 @@ from parallelz.system.unsharing.connections import has_process_lock
 from parallelz.warning_categories import CorrectnessWarning, UsageWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"
+_OF_FORKS = (
+    _CONTROLLER,
+    "parallelz.controller.process",
+    "parallelz.controller.serving",
+    "parallelz.engine.process",
+    "parallelz.engine.tasks.builtin_tasks",
+    "multiprocessing.util",
+)
 _METHODS = ("fork", "forkserver", "spawn")
+
+_map_numbers = itertools.count()
 
 
 def check_context(context: object) -> None:
@@ -160,6 +171,8 @@ class Forks:
     ) -> None:
         config = config_of(cluster)
         assert config is not None
+        if is_for_one_call and next(_map_numbers) > 0:
+            _import_for_forks()
         self._thread_count = config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
@@ -198,13 +211,20 @@ class Forks:
     def _run_supervisor(
         self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
     ) -> int:
-        from parallelz.engine import process  # the program itself needs none of it
+        from parallelz.engine import process  # most programs need none of it
         from parallelz.engine.isolation import inheriting
 
         os.environ.update(variables)
         inheriting.begin_supervisor(self.heritage, self.resources, self._thread_count, n)
         with open(log, "w", encoding="utf-8", closefd=False) as events:
             return process.main(arguments, events)
+
+
+@cache
+def _import_for_forks() -> None:
+    """Import what each controller and supervisor would, for a program with several maps."""
+    for name in _OF_FORKS:
+        importlib.import_module(name)
 
 
 def _reaches_lock(roots: Sequence[object]) -> bool:

@@ -20,6 +20,7 @@ from parallelz.cluster.for_pools import configure_workers, start_in_profile
 from parallelz.engine.preloading.choice import loaded_packages
 from parallelz.errors import EngineError, ParallelzError, RemoteError
 from parallelz.ipython_shell import is_interactive
+from parallelz.launch.local.engines import LocalProcess
 from parallelz.pool.own_cluster import OwnCluster
 from parallelz.pool.workers import Workers, serving
 from parallelz.serialize.functions.definitions import builtin_task
@@ -137,6 +138,8 @@ def _start(own: OwnCluster) -> None:
     if _LOCKS_DIRECTORY:
         start_in_profile(own.cluster)
     own.start()
+    for each in _launchers_of(own):
+        each.is_quiet = True  # a map that loses a process gets an error
 
 
 def _origin_of(options: Mapping[str, Any]) -> object:
@@ -170,8 +173,12 @@ def _is_worker() -> bool:
 
 def _processes_of(own: OwnCluster) -> object:
     """Return a value that changes if the controller or the supervisor ends."""
-    launched = [own.cluster.controller, *own.cluster.engine_sets.values()]
-    return [(each.state, each.pid, process_started(each.pid)) for each in launched if each]
+    return [(each.state, each.pid, process_started(each.pid)) for each in _launchers_of(own)]
+
+
+def _launchers_of(own: OwnCluster) -> list[LocalProcess]:
+    launchers = [own.cluster.controller, *own.cluster.engine_sets.values()]
+    return [each for each in launchers if isinstance(each, LocalProcess)]
 
 
 def _stop(idle: _Idle | None) -> None:

@@ -20,6 +20,8 @@ Client(when_full="explode")  # error: arg-type
 Client(porfile="mpi")  # error: call-arg
 Cluster("four")  # error: arg-type
 Cluster(n=4, store=4)  # error: arg-type
+parallelz.map(abs, [1], sed=1)  # error: call-overload
+parallelz.imap(abs, [1], retries="2")  # error: call-overload
 Reference(3)  # error: arg-type
 
 

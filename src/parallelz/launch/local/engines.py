@@ -62,6 +62,7 @@ class LocalProcess(Launcher):
     """
 
     _log_lines_shown = LOG_LINES_SHOWN
+    is_quiet = False  # whether nobody needs to hear of a restart
     _keeps_streams = False  # whether it writes to our standard output and error
 
     def __init__(
@@ -222,7 +223,7 @@ class LocalProcess(Launcher):
                     *(self._name, how, trouble),
                 )
             else:
-                if is_started:
+                if is_started and not self.is_quiet:
                     logger.warning("%s %s; started again (pid %d)", self._name, how, self.pid)
                 return is_started
             if self._is_unwanted.wait(backoff.after()):

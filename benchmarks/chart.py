@@ -1,0 +1,98 @@
+"""``python -m benchmarks.chart``: draws the README's chart from the result files."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
+from benchmarks.again import median
+
+RESULTS_DIR = Path(__file__).with_name("results")
+PICTURE = Path(__file__).parents[1] / "docs" / "speed.png"
+
+SYSTEMS = {  # with name and colour
+    "map": ("parallelz.map", "#0072b2"),
+    "joblib": ("joblib.Parallel", "#e69f00"),
+    "multiprocessing": ("multiprocessing, forked", "#999999"),
+    "dask": ("dask", "#cc79a7"),
+}
+SCRIPTS = {
+    "fits": "8,000 curve fits",
+    "images": "6 maps over\n400 images",
+    "lookup": "a large global\ndictionary",
+    "imports": "scikit-learn, 16 workers\n(tasks mostly sleep)",
+    "uneven": "48 workers\n(tasks only sleep)",
+}
+CELLS = {
+    "plain": "plain Python",
+    "forests": "scikit-learn",
+    "polars": "polars and scipy",
+    "eight workers": "pandas, 8 workers\n(tasks mostly sleep)",
+}
+
+Bars = dict[str, dict[str, float | str]]
+"""By job and system: the seconds, or why there are none."""
+
+
+def _figures(name: str) -> dict[str, Any]:
+    return json.loads((RESULTS_DIR / f"{name}.json").read_text())["figures"]
+
+
+def _whole_scripts() -> Bars:
+    rows = _figures("whole")
+    return {
+        title: {
+            system: rows[job][system]["failure"]
+            or median(rows[job][system]["samples"], "time_s")
+            for system in SYSTEMS
+        }
+        for job, title in SCRIPTS.items()
+    }
+
+
+def _repeated_cells() -> Bars:
+    rows = _figures("again")["notebook"]
+    return {
+        title: {system: median(rows[job][system], "further") for system in ("map", "joblib")}
+        for job, title in CELLS.items()
+    }
+
+
+def _draw(axes: Axes, title: str, bars: Bars, digits: int) -> None:
+    systems, height = [*next(iter(bars.values()))], 0.2
+    for number, system in enumerate(systems):
+        cells = [row[system] for row in bars.values()]
+        offset = (number - (len(systems) - 1) / 2) * height
+        name, colour = SYSTEMS[system]
+        drawn = axes.barh(
+            [place + offset for place in range(len(cells))],
+            [0 if isinstance(cell, str) else cell for cell in cells],
+            height,
+            color=colour,
+            label=name,
+        )
+        texts = [f"{name}: {k}" if isinstance(k, str) else f"{k:.{digits}f}" for k in cells]
+        axes.bar_label(drawn, texts, padding=3, fontsize=8)
+    axes.set_yticks(range(len(bars)), bars)
+    axes.invert_yaxis()
+    axes.margins(x=0.12)
+    axes.set(title=title, xlabel="seconds on two cores; shorter is better")
+    axes.spines[["top", "right"]].set_visible(False)
+
+
+def main() -> None:
+    figure = Figure(figsize=(10, 4.8), layout="constrained")
+    left, right = figure.subplots(1, 2, width_ratios=(3, 2))
+    _draw(left, "A whole script, from start to exit", _whole_scripts(), digits=1)
+    _draw(right, "A notebook's cell, run again", _repeated_cells(), digits=2)
+    handles, names = left.get_legend_handles_labels()
+    figure.legend(handles, names, loc="outside upper center", ncols=len(names), frameon=False)
+    figure.savefig(PICTURE, dpi=110)
+
+
+if __name__ == "__main__":
+    main()
