@@ -38,6 +38,8 @@ _COMBINING = frozenset(
 )
 """Methods that return a set if they belong to a set, or to a dict of sets."""
 
+_ENDS = (ast.Compare, ast.UnaryOp, ast.stmt, ast.arguments)
+
 
 def are_hashes_random() -> bool:
     """Return whether strings have other hashes in the next run of this program."""
@@ -68,9 +70,9 @@ def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()
 
 
 def _holds_set(value: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether a value or one of its items is a set of other things than numbers."""
-    sets = (each for each in (value, *_items_of(value)) if type(each) in (set, frozenset))
-    return not all(map(_is_numeric, sets))
+    """Return whether a value or all its items are sets, of other things than numbers."""
+    sets = [value] if type(value) in (set, frozenset) else _items_of(value)
+    return {*map(type, sets)} <= {set, frozenset} and not all(map(_is_numeric, sets))
 
 
 def _is_numeric(value: object) -> bool:
@@ -120,9 +122,9 @@ class _Reached:
         if self._left_count < 0:
             return []
         attributes = attributes_of(value)
+        self._note(attributes.items())
         if not is_own(type(value).__module__):
             return [attributes.get("__wrapped__"), *_items_of(value)]
-        self._note(attributes.items())
         return [*attributes.values(), type(value)]
 
 
@@ -168,7 +170,11 @@ class _Uses:
                 return not all(isinstance(getattr(k, "value", None), Number) for k in items)
             case ast.BinOp(ast.Call(ast.Attribute(attr="keys"))) | ast.SetComp():
                 return True
-            case ast.Name(name, ast.Load()) | ast.Attribute(_, name, ast.Load()):
+            case (
+                ast.Name(name, ast.Load())
+                | ast.Attribute(_, name, ast.Load())
+                | ast.Subscript(_, ast.Constant(str(name)), ast.Load())
+            ):
                 return name in self._names
             case _:
                 return False
@@ -190,13 +196,20 @@ class _Uses:
                 return self._is_ordered_in_call(node, parent)
             case ast.Attribute(attr=method) if method not in _COMBINING:
                 return method not in _ORDERLESS
-            case ast.comprehension() | ast.For() | ast.Starred() | ast.YieldFrom():
+            case ast.comprehension():
+                return node is parent.iter and self._is_ordered_loop(self._places[parent][0])
+            case ast.For() | ast.Starred() | ast.YieldFrom():
                 return True
-            case ast.Compare() | ast.UnaryOp() | ast.stmt() | ast.arguments():
-                pass
-            case _:  # the set is part of a larger value, as in ``a | b``
-                return self._is_ordered(parent)
+            case _:  # the set may be part of a larger value, as in ``a | b``
+                is_used_up = isinstance(parent, _ENDS) or node is getattr(parent, "test", None)
+                return not is_used_up and self._is_ordered(parent)
         return False
+
+    def _is_ordered_loop(self, comprehension: ast.AST) -> bool:
+        may_draw = any(isinstance(each, ast.Call) for each in ast.walk(comprehension))
+        call, _ = self._places[comprehension]
+        is_reduced = isinstance(call, ast.Call) and _name_of(call.func) in _ORDERLESS
+        return may_draw or not (is_reduced or isinstance(comprehension, ast.SetComp))
 
     def _name_in_unpacking(self, node: ast.AST, values: ast.Tuple) -> str:
         """Return ``b`` for the set in ``a, b = [], set()``."""
@@ -224,7 +237,7 @@ def _functions_by_line(text: str) -> dict[int, list[ast.AST]]:
     found: dict[int, list[ast.AST]] = {}
     for node in ast.walk(tree_of(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
-            first, *_ = *getattr(node, "decorator_list", ()), node
+            first = next(iter(getattr(node, "decorator_list", [])), node)
             found.setdefault(first.lineno, []).append(node)
     return found
 

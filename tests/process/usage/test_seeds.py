@@ -239,6 +239,8 @@ def test_a_generator_without_a_seed_gives_one_warning(rc, made):
         run = partial(client.load_balanced_view().map_sync, seed=1)
         run(script(f"def f(x): import copy; copy.deepcopy({made[:-1]}x))"), ITEMS)
         client[:].apply_sync(script(f"def f(): {made}"))
+        restoring = "np.random.RandomState().set_state(np.random.get_state())"
+        run(script(f"def f(x): {restoring}"), ITEMS)
         assert not given
         run(script(f"def f(x):\n    {made}"), ITEMS)
     (warning,) = given
