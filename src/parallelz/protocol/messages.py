@@ -51,7 +51,7 @@ Question = Literal[
 Status = Literal["ok", "error", "aborted", "engine-lost", "impossible", "timeout", "lost"]
 FinishStatus = Literal["ok", "error", "unmet"]  # unmet: the task refuses to run on this engine
 DebuggerOrder = Literal[
-    "seen", "open", "line", "end of input", "complete", "interrupt", "quit", "nobody"
+    "seen", "open", "line", "end of input", "complete", "interrupt", "quit", "nobody", "skip"
 ]
 
 

@@ -6,6 +6,7 @@ import io
 import re
 import sys
 import time
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -13,6 +14,7 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
+from parallelz.client.results import progress
 from parallelz.client.results.estimate import Estimate
 from parallelz.client.results.progress import Bar
 from parallelz.client.results.task_group import places_of
@@ -48,6 +50,20 @@ def test_bar_counts_down_while_no_task_ends(monkeypatch: pytest.MonkeyPatch) -> 
             bar.show()
     lefts = re.findall(r"1/3 \[00:0\d<([0-9:?]+),", terminal.getvalue())
     assert lefts[:3] == ["?", "01:01", "01:00"]
+
+
+def test_time_in_a_debugger_does_not_count_for_what_is_left(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    now_s, closed_s = 0, [-1]
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(progress, "last_closed_s", closed_s)
+    with Bar(10, "task") as bar:
+        now_s = closed_s[0] = 600
+        bar.done, bar.left_s = 1, 5400
+        bar.show()
+        now_s, bar.done = 602, 3
+    assert "3/10 [10:02<00:07," in capsys.readouterr().err
 
 
 def test_what_is_left_runs_on_all_engines_at_once(rc: Client) -> None:

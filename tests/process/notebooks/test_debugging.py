@@ -221,13 +221,13 @@ def test_tasks_go_on_if_nobody_comes(tmp_path: Path, type_lines: Type) -> None:
         assert both.get(TIMEOUT_S) == ["went on"] * 2
         first, second = both.stderr
         assert "test_debugging.py" in first
-        assert "nobody called rc.debug()" in first
+        assert "nobody opened its debugger" in first
         assert second == ""  # it did not wait
         for _ in "12":  # until the engine knows how many tasks there were
             rc.clear(block=True)
         later = rc[0].apply_async(stop)
         assert later.get(TIMEOUT_S) == "went on"
-        assert "nobody called rc.debug()" in later.stderr
+        assert "nobody opened its debugger" in later.stderr
 
 
 # -- what is kept -------------------------------------------------------------------------

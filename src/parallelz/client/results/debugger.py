@@ -26,6 +26,10 @@ __tracebackhide__ = is_parallelz_error
 BUSY_NOTICE_S = 1.0
 COMPLETION_TIMEOUT_S = 2.0
 POLL_PERIOD_S = 0.1
+QUIT_TIMEOUT_S = 2.0
+
+last_closed_s = [-math.inf]
+"""When the user last left a debugger. Progress before that says nothing about the speed."""
 
 
 def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
@@ -55,19 +59,33 @@ def debug_stopped(
     Returns
     -------
     bool
-        Whether a debugger was open.
+        False if tasks that stop must wait for ``rc.debug()``. Those of `parallelz.map` go on.
 
     Raises
     ------
     KeyboardInterrupt
         The user pressed Ctrl-C. The debugger has closed then.
     """
-    if not (connection.debuggers.stopped and _is_user_here()):
+    if not connection.debuggers.stopped:
+        return True
+    if connection.linter.is_for_one_call and not (_is_user_here() and _may_ask()):
+        connection.debuggers.skip_stopped()
+        return True
+    if not _is_user_here():
         return False
     debugged = _open_first(connection, lambda _: True)
     if debugged is not None:
         converse(connection, debugged, show_output)
-    return debugged is not None
+        if debugged.last_line.strip() in ("q", "quit", "exit"):
+            # Its failure may end the call, and then the next task's debugger must not open.
+            number = number_of(debugged.task_id)
+            connection.wait(lambda: number not in connection.ledger.awaited, QUIT_TIMEOUT_S)
+    return True
+
+
+def _may_ask() -> bool:
+    """Return False in a notebook that runs without its user, as with nbconvert."""
+    return not is_notebook() or bool(getattr(running_shell().kernel, "_allow_stdin", True))
 
 
 def _is_user_here() -> bool:
@@ -129,9 +147,10 @@ def converse(
                     debuggers.tell(debugged, "interrupt")
     except KeyboardInterrupt:
         debuggers.tell(debugged, "quit")
-        raise
+        raise KeyboardInterrupt from None  # not `_Left`, whose name a traceback would show
     finally:
         debuggers.forget(debugged)
+        last_closed_s[0] = time.monotonic()
 
 
 def _take_turn(
@@ -155,9 +174,10 @@ def _take_turn(
 def _answer(connection: Connection, debugged: Debugged, prompt: str) -> None:
     tell = connection.debuggers.tell
     try:
-        line = input(prompt)
+        line = debugged.last_line = input(prompt)
     except EOFError:
         sys.stdout.write("\n")
+        debugged.last_line = "quit"
         tell(debugged, "end of input")
     except KeyboardInterrupt:
         raise _Left from None

@@ -12,6 +12,7 @@ from typing import Self, TypeVar
 
 from tqdm.std import tqdm
 
+from parallelz.client.results.debugger import last_closed_s
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.system.output import streams
@@ -62,6 +63,7 @@ class Bar:
         self._total, self._unit, self._label = total, unit, label
         self._lines = live_lines()
         self._began_s, self._logged_s = time.monotonic(), -math.inf
+        self._initial_s = self._began_s  # the rate is measured from then on
         self._logged = (-1, False)  # the count, and whether there was a reason
 
     def __enter__(self) -> Self:
@@ -99,11 +101,22 @@ class Bar:
             self._logged_s, self._logged = now_s, state
             write_safely("stderr", f"{self._text()}\n{self.reason}".rstrip() + "\n")
 
+    def _rate(self) -> float | None:
+        """Return the items per second since the start, or since a debugger has closed."""
+        now_s = time.monotonic()
+        if last_closed_s[0] > self._initial_s:
+            self._initial, self._initial_s = self.done, now_s
+        count, span_s = self.done - self._initial, now_s - self._initial_s
+        return count / span_s if count and span_s else None
+
     def _text(self, form: str = FORMAT) -> str:
         elapsed_s = time.monotonic() - self._began_s
-        left_s, count = self.left_s, self.done - self._initial
-        if left_s is None and count and self._total:
-            left_s = elapsed_s * (self._total - self.done) / count
+        rate = self._rate()
+        # An estimate from the durations of tasks would include their time in the debugger.
+        is_debugged = self._initial_s > self._began_s and self.done < self._total
+        left_s = None if is_debugged else self.left_s
+        if left_s is None and rate and self._total:
+            left_s = (self._total - self.done) / rate
         left = "?" if left_s is None else tqdm.format_interval(left_s)
         is_terminal = self._lines is not None and not isinstance(self._lines, NotebookLines)
         text: str = tqdm.format_meter(
@@ -114,6 +127,7 @@ class Bar:
             prefix=self._label,
             ascii="utf" not in str(getattr(sys.stderr, "encoding", "")).lower(),
             unit=self._unit,
+            rate=rate,
             bar_format=form.replace("{left}", left) if self._total else None,
             postfix=self.setbacks,
             initial=self._initial,

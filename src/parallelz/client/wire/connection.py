@@ -262,7 +262,9 @@ class Connection:
         inbox.pump, inbox.receipts = self.pump, self.receipts
         inbox.linter = self.linter
         inbox.kept_messages = bulk.sender.kept_messages
-        self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, registration)
+        self.debuggers = inbox.debuggers = Debuggers(
+            self.pump.put_control, registration, self.linter
+        )
         self.pump.start()
 
     def __reduce__(self) -> NoReturn:

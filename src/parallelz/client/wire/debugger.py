@@ -11,6 +11,7 @@ import msgspec
 
 from parallelz.client.wire.registration import Registration
 from parallelz.ids import EngineId, TaskId
+from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
 from parallelz.system.output import streams
 
@@ -33,6 +34,7 @@ class Debugged(msgspec.Struct, eq=False):
     engine_id: EngineId
     place: str = ""
     said: deque[DebuggerSaid] = msgspec.field(default_factory=deque)
+    last_line: str = ""  # that the user has typed
 
 
 class Debuggers:
@@ -44,6 +46,8 @@ class Debuggers:
         Sends a message on `control`.
     registration
         Knows how many tasks this client has submitted.
+    linter
+        Knows whether this is the client of `parallelz.map`, whose user has no ``rc.debug``.
 
     Attributes
     ----------
@@ -52,12 +56,15 @@ class Debuggers:
         that receives messages adds tasks, and the one that opens a debugger removes its task.
     """
 
-    def __init__(self, send: Callable[[Message], object], registration: Registration) -> None:
+    def __init__(
+        self, send: Callable[[Message], object], registration: Registration, linter: Linter
+    ) -> None:
         self.stopped: dict[TaskId, Debugged] = {}
         self._open: dict[TaskId, Debugged] = {}
         self._send = send
         self._registration = registration
-        self._is_announcing = False
+        self._linter = linter
+        self._is_announcing = self._has_skipped = False
 
     def take(self, message: DebuggerSaid) -> None:
         """Handle a message of a debugger; called by the thread that receives messages."""
@@ -87,6 +94,20 @@ class Debuggers:
             self.tell(stopped, "open", theme)
         return stopped
 
+    def skip_stopped(self) -> None:
+        """Let the stopped tasks go on, and let their engines skip all later breakpoints."""
+        for task_id in list(self.stopped):
+            if (stopped := self.stopped.pop(task_id, None)) is None:
+                continue
+            self.tell(stopped, "skip")
+            if not self._has_skipped:
+                self._has_skipped = True
+                streams.write(
+                    "stderr",
+                    f"The breakpoint in {stopped.place} was skipped, and so are all others. To"
+                    " debug, run the map at a terminal or in a notebook, in the main thread.\n",
+                )
+
     def forget(self, debugged: Debugged) -> None:
         """Forget a task whose debugger has closed."""
         self._open.pop(debugged.task_id, None)
@@ -98,7 +119,7 @@ class Debuggers:
         self._send(TellDebugger(debugged.task_id, debugged.engine_id, what, text))
 
     def _announce_soon(self) -> None:
-        if not self._is_announcing:
+        if not (self._is_announcing or self._linter.is_for_one_call):
             self._is_announcing = True
             timer = threading.Timer(NOTICE_DELAY_S, self._announce)
             timer.daemon = True

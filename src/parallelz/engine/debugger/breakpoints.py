@@ -182,12 +182,15 @@ class Debugging:
         began_s = time.monotonic()
         if talk.wait_for_user(where, self._wait_s):
             return True
+        if talk.is_skipped:
+            self._unattended.put(session_of(talk.task_id), sys.maxsize)
+            return False
         # Otherwise each of a thousand tasks would wait.
         self._unattended.put(session_of(talk.task_id), talk.submitted_count or sys.maxsize)
         waited = span_text(time.monotonic() - began_s)
         sys.stderr.write(
-            f"This task stopped in {where}, and went on after {waited}, because nobody called"
-            " rc.debug(). Tasks that were submitted before that no longer stop here.\n"
+            f"This task stopped in {where}, and went on after {waited}, because nobody opened"
+            " its debugger. Tasks that were submitted before that no longer stop here.\n"
         )
         return False
 

@@ -47,6 +47,7 @@ class RemoteIO(io.TextIOBase):
         super().__init__()
         self.task_id = task_id
         self.is_open = False
+        self.is_skipped = False  # the client has no prompt, and has told its user
         self.ending: SessionEnd | None = None
         self.turn = threading.RLock()
         self.theme = ""  # the colours that the user's IPython has
@@ -78,6 +79,9 @@ class RemoteIO(io.TextIOBase):
             while not self.is_open:
                 order = self._next_order(until_s)
                 if order is None or order.what == "nobody":
+                    break
+                if order.what == "skip":
+                    self.is_skipped = True
                     break
                 if order.what == "seen" and order.text.isdecimal():
                     self.submitted_count = int(order.text)

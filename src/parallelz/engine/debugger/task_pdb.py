@@ -15,6 +15,7 @@ from IPython.core.debugger import Pdb
 from parallelz.engine.debugger.remote_io import RemoteIO
 from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.user_frames import is_below_task, is_ours
+from parallelz.ipython_shell import running_shell
 
 Stack = list[tuple[FrameType, int]]
 
@@ -41,7 +42,8 @@ class TaskDebugger(Pdb):
         **options: Any,  # noqa: ANN401 - those of IPython
     ) -> None:
         assert stdout is not None
-        current_shell()  # otherwise IPython creates one for a terminal
+        if running_shell() is None:  # a fork of IPython has inherited one
+            current_shell()  # otherwise IPython creates one for a terminal
         # SIGINT has a handler of the engine.
         super().__init__(completekey, stdin, stdout, nosigint=True, **options)
         self.use_rawinput = False
@@ -139,10 +141,10 @@ class TaskDebugger(Pdb):
         return str(fragment), list(dict.fromkeys(map(str, texts)))
 
 
-def _place_of(frame: FrameType | None, error: BaseException | None) -> str:
+def _place_of(frame: FrameType | None, error: BaseException | TracebackType | None) -> str:
     """Return where a task has stopped, in readable form."""
     line, reason = 0 if frame is None else frame.f_lineno, ""
-    if error is not None and error.__traceback__ is not None:
+    if isinstance(error, BaseException) and error.__traceback__ is not None:
         *_, (frame, line) = traceback.walk_tb(error.__traceback__)
         reason = f"{type(error).__name__} in "
     if frame is None:

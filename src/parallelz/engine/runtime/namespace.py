@@ -6,6 +6,7 @@ that were defined on the engine.
 
 from __future__ import annotations
 
+import builtins
 import linecache
 import sys
 import types
@@ -134,6 +135,8 @@ class Main:
         self.names.setdefault("__builtins__", __builtins__)
         if not self.names.get("__package__"):  # otherwise relative imports need the real one
             self.module.__spec__ = ModuleSpec(MainName(self.names), None)
+        if not program:  # a fork has it if its program does
+            vars(builtins).setdefault("display", _display)
         self.namespace = Namespace(self.names)
         self.shell: Any = None
         self.before_clear: list[Callable[[], object]] = []
@@ -172,6 +175,14 @@ _current: list[Main] = []
 def main_module() -> Main:
     """Return the module that tasks and cells work in."""
     return _current[0]
+
+
+def _display(*args: object, **kwargs: object) -> object:
+    """Stand in for the built-in function of IPython, which is slow to import."""
+    current_shell()
+    from IPython.display import display
+
+    return display(*args, **kwargs)  # type: ignore[no-untyped-call]
 
 
 def current_shell() -> Any:  # noqa: ANN401 - an EngineShell, whose module is imported late

@@ -29,7 +29,8 @@ LINE_LENGTH = 100
 """A longer line counts as several."""
 
 DISPLAYS_MAX = 10
-"""How many figures and tables appear for one call, in notebooks only."""
+ONLY_COPIES_MAX = 1000
+"""How many figures and tables appear for one call, and if they cannot be fetched later."""
 
 
 class _Allowance:
@@ -75,7 +76,7 @@ class OutputEcho:
     def _forget(self) -> None:
         self._shown: set[tuple[str, int, int]] = set()  # stream, offset and hash of each text
         self._allowances = {kind: _Allowance() for kind in KINDS}
-        self._displays_left = DISPLAYS_MAX
+        self._displays_left = ONLY_COPIES_MAX if self._is_only_copy else DISPLAYS_MAX
         self._equal: set[TaskId] = set()  # tasks whose output had appeared before
         self._cut: dict[TaskId, str] = {}  # tasks with omitted output, and its kind
         self._more_cut_count = 0
@@ -119,8 +120,13 @@ class OutputEcho:
     def add_displays(
         self, task_id: TaskId, engine_id: EngineId | None, displays: Sequence[Mapping[str, Any]]
     ) -> None:
-        """Show the figures and tables of a task in a notebook."""
+        """Show the figures and tables of a task; outside notebooks, only tables, as text."""
         displays = [display for display in displays if WIDGET_VIEW not in display["data"]]
+        if not is_notebook():
+            for data in (display["data"] for display in displays):
+                if not any(kind.startswith("image/") for kind in data):
+                    self.add_text(task_id, engine_id, "stdout", data.get("text/plain", ""))
+            return
         heading = f"[output:{engine_id}] " if self._has_headings else ""
         for display in displays[: self._displays_left]:
             show_bundle(display["data"], heading)

@@ -44,6 +44,7 @@ class LiveEcho:
         self._writer = HeadedWriter(has_headings=has_headings)
         self._tasks: dict[TaskRef, _Task] = {}  # that may have more output
         self._widget_count = 0
+        self._is_only_copy = is_only_copy
 
     def read(self, place: TaskRef, *, is_last: bool) -> None:
         """Show the new output of a task; with `is_last`, also an unfinished line."""
@@ -59,8 +60,9 @@ class LiveEcho:
                 )
                 task.offsets[kind] += end
                 task.rests[kind] = text[end:]
-            for number, display in new.displays if is_notebook() else ():
-                if number not in task.displays and WIDGET_VIEW in display["data"]:
+            for number, display in new.displays if is_notebook() or self._is_only_copy else ():
+                is_widget = WIDGET_VIEW in display["data"] and is_notebook()
+                if is_widget and number not in task.displays:
                     self._show_widget(display)
                 task.displays[number] = display
         if is_last:
