@@ -1,12 +1,14 @@
 """Damage to one saved map, or a mistake with its name, costs no other map."""
 
 import json
+import os
 
 import pytest
 
 from parallelz import delete_saved
 from parallelz.cli.ipclusterz import main
 from parallelz.store import saved_maps
+from parallelz.store.saved_requests import Home
 
 
 @pytest.fixture(autouse=True)
@@ -65,3 +67,17 @@ def test_a_number_is_not_taken_for_a_name():
     with pytest.raises(TypeError, match="must be a str, not 7"):
         delete_saved(7)
     assert saved_maps.exists("7")
+
+
+def test_a_map_is_found_that_nfs_hides_until_its_folder_is_opened(tmp_path, monkeypatch):
+    path, scandir = publish(draft("sweep")), os.scandir
+    hidden = path.rename(tmp_path / "hidden")
+
+    def revealing(folder):
+        if folder == path.parent:
+            hidden.rename(path)
+        return scandir(folder)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", revealing)
+        assert Home.at(path.parent).find(bytes.fromhex(path.name)) == path

@@ -26,6 +26,7 @@ from parallelz.store.log_files import Location, open_own, read_body, records_in
 from parallelz.store.result_cache import AUXILIARY
 from parallelz.store.saved_maps import About, ShelfName
 from parallelz.system.files.privacy import access_of, is_private
+from parallelz.system.files.syncing import refresh_folder
 
 PAGE_BYTES = 4 * 1024 * 1024  # in one request or answer
 WORK_S = 0.25  # after this, a request answers with what it has
@@ -82,8 +83,12 @@ class Home(NamedTuple):
 
     def find(self, digest: bytes) -> Path | None:
         """Return the path of the map whose name has this digest."""
-        paths = (root / digest.hex() for root in self.roots())
-        return next(filter(os.path.lexists, paths), None)
+        for root in self.roots():
+            refresh_folder(root.parent)
+            refresh_folder(root)
+            if os.path.lexists(path := root / digest.hex()):
+                return path
+        return None
 
 
 class CheckFree(Request[None]):
@@ -210,6 +215,7 @@ class Scan(_ShelfRequest[Index]):
         return index
 
     def _records(self) -> Iterator[tuple[Location, Entry | None]]:
+        refresh_folder(self.path.parent)
         if not is_private(self.path, may_be_read=True):
             return
         for path in self.path.glob("*.log"):

@@ -33,6 +33,7 @@ from parallelz.store.record import FiledFrame, FiledItem
 from parallelz.system import files
 from parallelz.system.calls import copying_to
 from parallelz.system.files.mounts import mount_of
+from parallelz.system.files.syncing import sync_folder
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):
@@ -114,6 +115,8 @@ class ItemFiles:
             if not start:  # or each retry would leave a file on a full disk
                 files.remove(path)
             raise
+        if syncs:
+            sync_folder(path.parent)
         self._end = start + sum(sizes)
         return Extent(self._number, start, sizes)
 

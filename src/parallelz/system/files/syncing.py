@@ -1,4 +1,4 @@
-"""Forces files to the disk, so that they survive a power failure."""
+"""Forces files to the disk, so that they survive a power failure, and past NFS's caches."""
 
 from __future__ import annotations
 
@@ -39,3 +39,12 @@ def sync_folder(path: Path) -> None:
             _sync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def refresh_folder(path: Path) -> None:
+    """Make NFS notice names that other hosts have added to a folder.
+
+    It remembers for up to a minute that a name is missing, unless the folder is opened.
+    """
+    with contextlib.suppress(OSError):
+        os.scandir(path).close()
