@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
+from collections.abc import Callable
 
 from docutils import nodes
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
+from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.nodes import make_refnode
 
 import parallelz
@@ -22,6 +25,7 @@ nitpicky = True
 
 html_theme = "furo"
 html_title = "parallelz"
+html_show_copyright = False
 
 myst_heading_anchors = 3
 
@@ -38,6 +42,8 @@ TOP_LEVEL = {"class", "exception", "function", "data"}
 ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "ray"}
 # Type variables, and what users know as views and clients.
 UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
+# Shown with one signature and no types, because every user reads them.
+MAPS = (parallelz.map, parallelz.imap, parallelz.using)
 
 
 def resolve_reference(
@@ -72,7 +78,28 @@ def keep_colons(
         lines[:0] = ["..", ""]
 
 
+def drop_overloads(app: Sphinx) -> None:
+    """Make autodoc show the implementations of `MAPS`; it has no option for that."""
+    for function in MAPS:
+        analyzer = ModuleAnalyzer.for_module(function.__module__)
+        analyzer.analyze()
+        analyzer.overloads.clear()
+
+
+def drop_types(
+    app: Sphinx, what: str, name: str, obj: Callable[..., object], *_: object
+) -> tuple[str, str] | None:
+    """Return the signature of one of `MAPS` without annotations; None for anything else."""
+    if obj not in MAPS:
+        return None
+    parameters = inspect.signature(obj).parameters.values()
+    plain = [each.replace(annotation=each.empty) for each in parameters]
+    return str(inspect.Signature(plain)), ""
+
+
 def setup(app: Sphinx) -> None:
     """Connect what is above."""
     app.connect("missing-reference", resolve_reference)
     app.connect("autodoc-process-docstring", keep_colons, priority=400)
+    app.connect("builder-inited", drop_overloads)
+    app.connect("autodoc-process-signature", drop_types)

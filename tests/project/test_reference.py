@@ -46,10 +46,18 @@ def test_reference_describes_every_public_name(site: Path) -> None:
     assert {
         "parallelz.Client.apply",
         "parallelz.Client.db_query",  # inherited
-        "parallelz.DirectView.map_sync",
-        "parallelz.AsyncMapResult.add_done_callback",
+        "parallelz.client.views.view.View.map_sync",
+        "parallelz.AsyncResult.add_done_callback",
         "parallelz.Cluster.start_engines",
     } <= described
+    assert "parallelz.DirectView.map_sync" not in described  # only under its base class
+
+
+@pytest.mark.slow
+def test_each_map_has_one_signature(site: Path) -> None:
+    page = (site / "api" / "map.html").read_text("utf-8")
+    signatures = re.findall(r'<dt class="sig [^"]*"(?: id="([^"]+)")?', page)
+    assert signatures == ["parallelz.map", "parallelz.imap", "parallelz.using"]
 
 
 @pytest.mark.slow

@@ -29,6 +29,25 @@ assert list(everything["sold"]) == [1, 3]
 assert isinstance(tables[1], pd.errors.EmptyDataError)
 """,
     ),
+    "Only the rest, after an error": (
+        """
+import random, sys
+
+stars = [2, 1, 0]
+try:
+    parallelz.map(lambda star: (2 / star, random.random()), stars, seed=1, n=1)
+except ZeroDivisionError as error:
+    sys.last_value = error
+
+def fit(star):
+    return "fixed", random.random()
+""",
+        """
+values, draws = zip(*fits)
+assert values == (1, 2, "fixed")
+assert list(draws) == parallelz.map(lambda _: random.random(), stars, seed=1)
+""",
+    ),
     "Each group of a table": (
         """
 sales = pd.DataFrame({"shop": list("abab"), "day": [0, 0, 1, 1], "sold": [1, 5, 3, 4]})
