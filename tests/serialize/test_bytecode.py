@@ -3,7 +3,7 @@ import dis
 import pytest
 
 from parallelz.serialize import bytecode
-from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.bytecode import facts_of, instructions, operations
 
 
 def facts(body):
@@ -78,3 +78,8 @@ def test_inner_code_counts():
     found = facts("\n import a.b\n def g():\n  nonlocal k\n  import c\n  k = x['t'] = y.z")
     assert (found.imports, found.global_names) == (("a.b", "c"), ("y", "x"))
     assert (found.nonlocals, found.texts >= {"t"}, found.has_writes) == ({"k"}, True, True)
+
+
+def test_the_quick_reader_agrees_with_dis():
+    code = compile("\n".join(f"if a{n}: b = -c.d({n}.5)" for n in range(300)), "", "exec")
+    assert [*operations(code)] == [(step.opname, step.arg) for step in instructions(code)]

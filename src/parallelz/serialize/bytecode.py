@@ -55,6 +55,8 @@ _OTHERS = """
 KNOWN = frozenset([*_GLOBAL_LOADS, *_ATTRIBUTE_LOADS, *_WRITES, *_OTHERS.split()])
 """The instructions of Python 3.11 to 3.15."""
 
+_CACHE = dis.opmap["CACHE"]
+_WITH_ARGUMENT = frozenset(getattr(dis, "hasarg", range(dis.HAVE_ARGUMENT, 256)))  # since 3.12
 _NEW_VALUES = ("LOAD_CONST", "LOAD_SMALL_INT", "BUILD_", "LIST_EXTEND", "BINARY_OP")
 _WRITING_KEYWORDS = r"out|output|dst|in_?place|copy|overwrite_\w+"
 _EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
@@ -92,6 +94,7 @@ class Facts(NamedTuple):
     global_names: tuple[str, ...]  # that it reads, in order of use
     needed_names: frozenset[str]  # the same, without those that only lazy annotations read
     imports: tuple[str, ...]  # of modules, by their full names
+    members: tuple[str, ...]  # "a.b" for ``from a import b``, which may be a module, too
     words: frozenset[str]  # the globals and attributes that it uses
     texts: frozenset[str]  # its string constants
     class_variables: frozenset[str]  # that the classes inside it assign
@@ -110,6 +113,17 @@ class Facts(NamedTuple):
 def instructions(code: CodeType) -> list[dis.Instruction]:
     """Return the instructions of code, without those of inner code."""
     return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+
+
+def operations(code: CodeType) -> Iterator[tuple[str, int | None]]:
+    """Yield only the name and argument of each of the `instructions`, many times faster."""
+    data, high = code.co_code, 0
+    for opcode, low in zip(data[::2], data[1::2], strict=True):
+        if opcode == dis.EXTENDED_ARG:
+            high = (high | low) << 8
+        elif opcode != _CACHE:
+            yield dis.opname[opcode], high | low if opcode in _WITH_ARGUMENT else None
+            high = 0
 
 
 def is_annotation(code: CodeType) -> bool:
@@ -158,6 +172,7 @@ def facts_of(code: CodeType) -> Facts:
         tuple(dict.fromkeys([*read, *(name for each in inner for name in each.global_names)])),
         frozenset(() if is_lazy else read).union(*(each.needed_names for each in inner)),
         tuple(filter(None, dict.fromkeys(imports))),
+        (*_members(steps), *(name for each in inner for name in each.members)),
         words.union(*(each.words for each in inner)),
         texts.union(*(each.texts for each in inner)),
         frozenset(named("STORE_NAME")).union(*(each.class_variables for each in inner)),
@@ -182,6 +197,12 @@ def _keywords(code: CodeType, steps: Sequence[dis.Instruction]) -> dict[int, tup
         for step, after in pairwise(steps)
         if step.opname == "KW_NAMES" or after.opname == "CALL_KW"
     }
+
+
+def _members(steps: Sequence[dis.Instruction]) -> Iterator[str]:
+    for before, step in pairwise(steps):
+        if step.opname == "IMPORT_NAME" and type(before.argval) is tuple:
+            yield from (f"{step.argval}.{name}" for name in before.argval)
 
 
 def _bound(steps: Sequence[dis.Instruction]) -> Iterator[str]:

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import pickle
+import pkgutil
 import subprocess
 import sys
 import textwrap
@@ -238,7 +239,8 @@ def test_module_variables_set_on_engines_are_refused(own_client, tmp_path, monke
     source = "N = 1\ndef load(n):\n    global N\n    N = n\ndef f(x):\n    return x * N\n"
     (tmp_path / "cached_config.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
-    module = __import__("cached_config")
+    # With `__import__` in this file, the keys of its lambdas would cover all loaded tests.
+    module = pkgutil.resolve_name("cached_config")
     try:
         own_client[:].apply_sync(module.f, 1)
         run = partial(own_client.load_balanced_view().map_sync, module.f, [1], cache=tmp_path)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import os
+import pkgutil
 import random
 import shutil
+import subprocess
 import sys
 import textwrap
 import warnings
@@ -427,7 +429,7 @@ def module(project, monkeypatch, request):
 
     def load(source):
         Path(f"{name}.py").write_text(source)
-        return __import__(name)
+        return pkgutil.resolve_name(name)
 
     yield load
     del sys.modules[name]
@@ -589,3 +591,89 @@ def test_an_output_that_the_client_sees_late_is_stored(project, monkeypatch, sho
         patch.setattr(os, "scandir", lambda path: opened.append(path) or scandir(path))
         assert [project.run(f, ["out/late"])[1] for _ in range(2)] == [0, shows_when_opened]
     assert (project.run(f, ["out/late"])[1], project.told) == (1, "")
+
+
+# -- code that is found by name -----------------------------------------------------------
+
+MODEL = "import {0}_base as base\nclass Model:\n def at(self, x): return base.FACTOR * x\n"
+LOADERS = {
+    "pickle": "pickle.loads(b'c%b\\nModel\\n.' % NAME.encode())",
+    "entry point": "pkgutil.resolve_name(NAME + ':Model')",
+    "__import__": "pydoc.locate(NAME + '.Model')",
+    "file": "runpy.run_path(NAME + '.py')['Model']",
+}
+
+
+@pytest.fixture
+def model(project):
+    """The name of a module that only the engines can import."""
+    name, engines = f"model_{os.urandom(4).hex()}", project.client[:]
+    write(f"{name}.py", MODEL.format(name))
+    write(f"{name}_base.py", "FACTOR = 2")
+    engines.apply_sync(function("def f(p): sys.path.append(p)", sys=sys), os.getcwd())
+    yield name
+    forget = (
+        "def f(p, n): sys.path.remove(p); [sys.modules.pop(k, 0) for k in (n, n + '_base')]"
+    )
+    engines.apply_sync(function(forget, sys=sys), os.getcwd(), name)
+
+
+@pytest.mark.parametrize("way", LOADERS)
+def test_a_module_that_is_loaded_by_name_counts_in_later_maps_too(project, model, way):
+    source = "import functools, pickle, pkgutil, pydoc, runpy\n@functools.cache\n"
+    source += f"def load(): return {LOADERS[way]}()\n"
+    source += "def f(x): return load().at(x)\ndef g(x): return load().at(x)"
+    f = function(source, NAME=model)
+    both = f, f.__globals__["g"]
+    for count in (0, 4):
+        assert [project.run(each, range(4)) for each in both] == [([0, 2, 4, 6], count)] * 2
+    assert not project.told
+    write(f"{model}_base.py", "FACTOR = 30")
+    assert [project.run(each, range(4))[1] for each in both] == [0, 0]
+    assert f"{model}_base.py" in project.told  # the engines still run the old code
+
+
+@only_shared
+def test_what_strings_and_pickles_name_in_the_script_is_shipped(project):
+    source = """
+        import pickle, pandas as pd
+        class Base: ...
+        class Sub(Base): n = SUB
+        class Saved: n = SAVED
+        class Other: n = OTHER
+        def f(query):
+            saved = pickle.loads(b"c__main__\\nSaved\\n.")
+            rows = pd.DataFrame({"x": range(9)}).query(query)
+            return len(rows), Base.__subclasses__()[0].n, saved.n
+    """
+
+    def run(limit, sub, saved, other):
+        f = function(source, limit=limit, SUB=sub, SAVED=saved, OTHER=other)
+        values, count = project.run(f, ["x < @limit"])
+        assert values == [(limit, sub, saved)]
+        return count
+
+    states = [(1, 1, 1, 1), (1, 1, 1, 2), (2, 1, 1, 1), (1, 2, 1, 1), (1, 1, 2, 1)]
+    assert [run(*each) for each in states] == [0, 1, 0, 0, 0]
+
+
+def test_a_module_may_have_streams_and_computed_imports(tmp_path):
+    (tmp_path / "lab.py").write_text(
+        "import importlib, os, pprint, sys\n"
+        "from multiprocessing import cpu_count\n"
+        "PRINTER = pprint.PrettyPrinter()\n"
+        "def f(x, file=sys.stdout):\n"
+        " return (importlib.import_module(x), PRINTER, cpu_count, '//') if x else os.urandom(8)"
+    )
+    script = "import lab, parallelz; print(parallelz.map(lab.f, [0], cache='cache'))"
+    command = [sys.executable, "-c", script]
+    first, second = (subprocess.check_output(command, cwd=tmp_path) for _ in range(2))
+    assert first == second
+
+
+@only_shared
+def test_a_function_imports_a_module_from_a_package(project, monkeypatch):
+    write("elsewhere/bare_lab/model.py", "N = 5")
+    monkeypatch.syspath_prepend(os.path.abspath("elsewhere"))
+    f = function("def f(x):\n from bare_lab import model\n return model.N")
+    assert [project.run(f, [1]) for _ in range(2)] == [([5], 0), ([5], 1)]

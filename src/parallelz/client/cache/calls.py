@@ -17,6 +17,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
 from parallelz.client.cache.entries import Entries, FormerEntries
+from parallelz.client.cache.reading_notice import ReadingNotice
 from parallelz.client.cache.results import (
     CachedMapResult,
     CachedResult,
@@ -130,10 +131,12 @@ class CachedCalls:
             if self._streams is not None:
                 more["the seed"] = digest_of([repr(self._streams.seed).encode()])
             check = functools.partial(_check_engines, connection.engine_names)
+            notice = ReadingNotice(name)
             make = functools.partial(
                 CallKeys, self._function, check, more, cwd=around.cwd, versions=versions
             )
-            self._keys, _ = pickling(None, make)
+            with collection_paused():
+                self._keys, _ = pickling(None, lambda: make(at_module=notice.at_module))
             if self._keys.reads_environment and _sets_environment(origins):
                 self._keys.reads_environment = False  # the initializer is in the key
             self._entries = Entries(self._cache, name, self._keys, self._warn, around)
@@ -150,7 +153,8 @@ class CachedCalls:
     def _fix(self) -> Fixed:
         """Return the function as it is now, for engines that observe its tasks."""
         if self._fixed is None:
-            here, fixed = self._entries.look(), self._connection.fixed(self._function)
+            here = self._entries.look()
+            fixed = self._connection.fixed(self._keys.shipped(self._function))
             here.prefetch(("inode", name) for _, name in self._entries.stamps)
             inodes = {use: here.inode(use[1]) for use in self._entries.stamps}
             expected, _ = pickling(None, self._keys.expected, self._name, here.cwd, inodes)

@@ -21,8 +21,10 @@ from parallelz.client.cache.surroundings import EngineSurroundings
 from parallelz.errors import CannotCache
 from parallelz.serialize.fingerprints.agreement import Report
 from parallelz.serialize.fingerprints.calls import NO_CONTEXT, CallKeys, Context
+from parallelz.serialize.fingerprints.found_by_name import OF_SCRIPT
 from parallelz.serialize.fingerprints.questions import Question
 from parallelz.serialize.fingerprints.uses import (
+    CODE,
     CONTENT,
     FOLDER,
     MISSING,
@@ -51,8 +53,6 @@ class Entries:
 
     Attributes
     ----------
-    look
-        Returns the files as they are now.
     stamps
         What the function's strings name, as it was before any task ran.
     compared_for_program
@@ -69,12 +69,18 @@ class Entries:
         surroundings: EngineSurroundings,
     ) -> None:
         self.shelf = cache.shelf(name, keys.digest)
-        self.cwd, self.look = surroundings.cwd, surroundings.files
+        self.cwd, self._surroundings = surroundings.cwd, surroundings
         self._name, self._keys, self._warn = name, keys, warn
         self.stamps = self.stamps_of([keys.context])[0]
         self.compared_for_program: list[str] | None = None
         self._outputs: set[str] = set()  # among the function's strings, as stored by this
         self._shared_changes: dict[tuple[str, bytes], str] = {}
+
+    def look(self, *, waits_for_engine: bool = True) -> Files:
+        """Return the files as they are now, and the code as it was when the call was made."""
+        here = self._surroundings.files(waits_for_engine=waits_for_engine)
+        here.code_states = self._keys.code_states
+        return here
 
     def named_in(self, contexts: Sequence[Context], here: Files) -> Iterator[list[Use]]:
         """Yield what the strings and paths of each call, or of the function, name now."""
@@ -282,6 +288,11 @@ class _ReportCheck:
         state = self.here.state(use)
         if state[0] == TOO_MANY:
             raise CannotCache(f"{use[1]} has too many files to check them for changes")
+        if use[0] == CODE and use[1].startswith(OF_SCRIPT) and state[0] == MISSING:
+            raise CannotCache(
+                f"it loads {use[1]} by name, so a change would not be noticed. Move that code"
+                " into a module"
+            )
         return state
 
     def is_explained(self, tree: str, report: Report, paths: Collection[str]) -> bool:
@@ -308,7 +319,9 @@ class _ReportCheck:
             raise CannotCache(report.objection)
         uses = {}
         for use, state in report.uses.items():
-            if self._is_trusted(use, report):
+            if use[0] == CODE and not any(state):
+                uses[use] = self.state(use)
+            elif self._is_trusted(use, report):
                 uses[use] = state
             elif self.here.has(use, state):
                 # Engines leave large files to us, and new files have no stamp yet.

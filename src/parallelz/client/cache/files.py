@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import ntpath
 import posixpath
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
 from parallelz.serialize.fingerprints.questions import Answers, Directories, Question
-from parallelz.serialize.fingerprints.uses import State, Use, normal
+from parallelz.serialize.fingerprints.uses import CODE, MISSING, State, Use, normal
 
 
 class Files:
@@ -21,6 +21,8 @@ class Files:
         Whether an engine answers. Each question then takes a round trip, unless you `prefetch`.
     paths
         The `os.path` of their host, which may run another system than this one.
+    code_states
+        Those of `CallKeys`, which answer for uses of code.
     """
 
     def __init__(
@@ -33,6 +35,7 @@ class Files:
         self.cwd, self._home, self.sep = place
         self.paths = posixpath if self.sep == posixpath.sep else ntpath
         self.is_remote = is_remote
+        self.code_states: Mapping[str, bytes] = {}
         self._answer = answer
         self._known: dict[Question, Any] = {}
 
@@ -61,10 +64,14 @@ class Files:
 
     def state(self, use: Use) -> State:
         """Return the present state."""
+        if use[0] == CODE:
+            return self.code_states.get(use[1], MISSING), b""
         return cast("State", self.ask("state", use))
 
     def has(self, use: Use, state: State) -> bool:
         """Return whether a state is still the present one."""
+        if use[0] == CODE:
+            return state == self.state(use)
         return bool(self.ask("has", use, state))
 
     def exists(self, name: str) -> bool:

@@ -168,7 +168,7 @@ def _names_read_by(function: object) -> set[str]:
 
 def _parts_of(root: object) -> dict[str, bytes]:
     try:
-        parts = pickling(None, Fingerprint, root)[0].parts
+        parts = pickling(None, lambda: Fingerprint(root, with_unnamed=False))[0].parts
     except CannotCache:  # something has no digest, such as a lock
         return dict(_simple_parts_of(root))
     return {label: each for label, each in parts.items() if not label.startswith(_NOT_SAVED)}

@@ -1,4 +1,4 @@
-"""Notes the files that a task reads, lists and writes.
+"""Notes the files that a task reads, lists and writes, and the code that it loads by name.
 
 An audit hook sees what Python opens. It is installed at the first cached task, and cannot be
 removed. `os.stat` has no audit event, and libraries in C open files themselves, so a few
@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any
 
+from parallelz.engine.isolation import loaded_code
 from parallelz.errors import PACKAGE_DIR
 from parallelz.serialize.fingerprints.agreement import FolderReport
 from parallelz.serialize.fingerprints.uses import (
@@ -37,9 +38,10 @@ from parallelz.serialize.fingerprints.uses import (
     working_directory,
 )
 from parallelz.serialize.modules import uploaded_files
-from parallelz.serialize.modules.files import is_own_file
+from parallelz.serialize.modules.files import imports_in, is_own_file
 from parallelz.system.files.paths import is_anchored
 from parallelz.system.python.after_import import call_after_import
+from parallelz.system.python.internals import behind_import_module
 
 HASHED_BYTES_MAX = 256 * 1024 * 1024
 """The client hashes larger files, so that not every engine reads all of them."""
@@ -75,6 +77,8 @@ class Files:
     program_folders
         The files of each folder in which a program works, before the first one started there.
         None: they are too many.
+    loaded, imported
+        The code that it has asked for by name, and the modules that it has imported first.
     """
 
     def __init__(self, named_folders: Collection[str] = ()) -> None:
@@ -88,6 +92,8 @@ class Files:
         self.opened: set[str] = set()  # for reading, before any write
         self.folders: set[str] = set()  # that strings name
         self.created: tuple[str, ...] = ()  # the absolute paths of new folders
+        self.loaded: set[loaded_code.Loaded] = set()
+        self.imported: set[str] = set()
         self.is_opaque = False
         self.has_program_in_common_folder = False
 
@@ -145,6 +151,9 @@ class Files:
             self._start(event, args, stack)
         elif isinstance(path, int):
             return
+        elif event == "run":
+            self.read(CONTENT, path, stack)
+            self.loaded.update((name, "") for name in imports_in(loaded_code.text_in(path)))
         elif event == "open":
             self._open(path, args[2], stack)
         elif event == "_winapi.CopyFile2":  # `shutil.copy2`
@@ -258,7 +267,7 @@ class Files:
 _EVENTS = frozenset(
     [
         *("open", "os.listdir", "os.scandir", "sqlite3.connect"),
-        *("stat", "readlink", "expanduser"),
+        *("stat", "readlink", "expanduser", "run"),
         *("glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"),
         *("os.mkdir", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir"),
         *("os.truncate", "_winapi.CopyFile2", *_STARTS),
@@ -270,7 +279,11 @@ _busy: set[int] = set()  # threads that are inside the hook
 
 
 def _hook(event: str, args: tuple[Any, ...]) -> None:
-    if _running and event in _EVENTS and (thread := threading.get_ident()) not in _busy:
+    if event == "exec":
+        _note_execution(args[0])
+    elif event == "pickle.find_class":
+        _note_loaded(*args)
+    elif _running and event in _EVENTS and (thread := threading.get_ident()) not in _busy:
         _busy.add(thread)
         try:
             if (stack := _stack_of_task(sys._getframe(1), event)) is not None:
@@ -280,6 +293,44 @@ def _hook(event: str, args: tuple[Any, ...]) -> None:
             pass  # the call itself reports a bad path
         finally:
             _busy.discard(thread)
+
+
+def _note_loaded(module: str, name: str = "") -> None:
+    for files in _running:
+        files.loaded.add((module, name))
+
+
+def _note_execution(code: object) -> None:
+    """Note that a file of the user runs, also outside cached tasks, which may use it later."""
+    thread = threading.get_ident()
+    if type(code) is not CodeType or code.co_name != "<module>" or thread in _busy:
+        return
+    _busy.add(thread)
+    try:
+        if not is_own_file(file := code.co_filename):
+            return
+        # A module that is being imported is the last one.
+        module = next(
+            (k for k in [*sys.modules][::-1] if loaded_code.own_file_of(k) == file), ""
+        )
+        if module:
+            here = Surroundings(working_directory())
+            loaded_code.imported_states[file] = here.state((CONTENT, file))
+            for files in _running:
+                files.imported.add(module)
+    finally:
+        _busy.discard(thread)
+    if not module:  # as with `spec_from_file_location`
+        _hook("run", (file,))
+
+
+def _noting_modules(function: Callable[..., object]) -> Callable[..., object]:
+    def call(*args: object, **kwargs: object) -> object:
+        module = function(*args, **kwargs)
+        _note_loaded(getattr(module, "__name__", ""))
+        return module
+
+    return call
 
 
 def _stack_of_task(frame: FrameType | None, event: str) -> list[FrameType] | None:
@@ -298,9 +349,13 @@ def _stack_of_task(frame: FrameType | None, event: str) -> list[FrameType] | Non
             is_own_file(file) or not file.endswith(".py") or package == "__main__"
         ):
             stack.append(frame)
-        elif not stack and (
-            (package in _READERS_OF_CODE and not module.startswith("importlib.resources"))
-            or (is_inside_glob and (module == "glob" or frame.f_code.co_name in _GLOBBING))
+        elif (
+            not stack
+            and event != "run"
+            and (
+                (package in _READERS_OF_CODE and not module.startswith("importlib.resources"))
+                or (is_inside_glob and (module == "glob" or frame.f_code.co_name in _GLOBBING))
+            )
         ):
             return None
         frame = frame.f_back
@@ -344,7 +399,9 @@ def _install() -> list[tuple[object, str, object]]:
     sys.addaudithook(_hook)
     call_after_import("h5py._hl.files", _watch_h5py, now=True)
     call_after_import("netCDF4._netCDF4", _watch_netcdf, now=True)
+    home, name = behind_import_module()
     return [
+        (home, name, _noting_modules(getattr(home, name))),
         (os, "stat", _reporting("stat", os.stat)),
         (os, "lstat", _reporting("stat", os.lstat)),
         (os, "access", _reporting("stat", os.access)),

@@ -18,6 +18,14 @@ from types import CodeType
 from typing import Any
 
 from parallelz.engine.isolation.file_events import READ_AT_IMPORT, Files, noted_in
+from parallelz.engine.isolation.loaded_code import (
+    Loaded,
+    own_file_of,
+    own_modules,
+    uses_behind,
+    with_imports,
+)
+from parallelz.errors import CannotCache
 from parallelz.serialize.fingerprints.agreement import (
     ATTRIBUTE,
     EMPTY,
@@ -43,10 +51,13 @@ from parallelz.serialize.fingerprints.uses import (
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.structures.lru import LRU
 from parallelz.system.python.event_loop import awaited
 from parallelz.system.python.packages import first_package_listing, package_listing, versions_in
 
 REMEMBERED_MAX = 100  # files of one memory, each of which every later task reports
+FUNCTIONS_MAX = 1000  # for which an engine remembers the code that they have loaded
 COPIES_MAX = 20  # a sample suffices to tell that the client has other files
 STRINGS_MAX = 1000  # in the arguments of one task; the client looks at all of them
 
@@ -63,9 +74,11 @@ class _Memory:
     mark: tuple[int, int]  # how full it was when they had last run
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
     digests: dict[str, bytes] = dataclasses.field(default_factory=dict)  # of their functions
+    loaded: set[Loaded] = dataclasses.field(default_factory=set)
 
 
 _memories: dict[str, _Memory] = {}
+_loaded_by: LRU[bytes, set[Loaded]] = LRU(FUNCTIONS_MAX)
 
 
 class Observer:
@@ -82,6 +95,11 @@ class Observer:
         self._objection = ""
         self._module_count = 0
         self._copies: list[Use] | None = None
+        # A library may keep what one task has loaded, so it counts for all later ones.
+        self._loaded = _loaded_by.pop(self._expected.digest, set())
+        _loaded_by.put(self._expected.digest, self._loaded)
+        self._code_uses: dict[Use, State] = {}
+        self._code_counts = (0, 0)  # of loaded names and of modules, when these were found
 
     def wrap(self, function: Callable[..., object]) -> Callable[..., object]:
         """Return a function that adds a report to each value, if there is anything to say."""
@@ -197,8 +215,31 @@ class Observer:
             if type(memo) is not CACHED or memo.cache_info().hits != hits.get(label, 0):
                 inherited |= _memories[label].files
         for name in self._expected.modules:
-            inherited |= getattr(sys.modules.get(name), "__dict__", {}).get(READ_AT_IMPORT, {})
+            inherited |= _read_at_import(name)
+        inherited |= self._remember_code(files)
         return {} if self._objection else inherited
+
+    def _remember_code(self, files: Files) -> dict[Use, State]:
+        """Note the code that a task has loaded by name; return what that depends on."""
+        expected, loaded = self._expected, self._loaded
+        imported = files.imported
+        if expected.hides_imports and self._code_counts[1] != len(sys.modules):
+            imported = {*own_modules()}
+        loaded.update((name, "") for name in imported if name not in expected.modules)
+        loaded.update(k for k in files.loaded if k[0] in MAIN_MODULES or own_file_of(k[0]))
+        for label in self._compared.intersection(_memories):
+            loaded |= _memories[label].loaded
+            _memories[label].loaded |= loaded
+        if self._code_counts != (counts := (len(loaded), len(sys.modules))):
+            self._code_counts = counts
+            modules = with_imports(module for module, _ in loaded)
+            try:
+                self._code_uses = uses_behind(loaded, modules, expected.modules, files.here)
+            except CannotCache as error:
+                self._objection = str(error)
+            for name in modules:
+                self._code_uses |= _read_at_import(name)
+        return self._code_uses
 
     def _report(  # noqa: C901, PLR0912
         self, files: Files, texts: list[str], inherited: dict[Use, State]
@@ -257,6 +298,11 @@ class Observer:
             (*inherited,),
             has_program=files.is_opaque,
         )
+
+
+def _read_at_import(module: str) -> Mapping[Use, State]:
+    names: Mapping[str, Mapping[Use, State]] = getattr(sys.modules.get(module), "__dict__", {})
+    return names.get(READ_AT_IMPORT, {})
 
 
 def _other_versions(expected: Expected) -> tuple[tuple[str, str], ...]:

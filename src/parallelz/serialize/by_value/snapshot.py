@@ -173,8 +173,10 @@ class Snapshot:
             name = found.__name__
             self.is_complete &= name in sys.modules and not goes_by_value(name)
         elif kind is FunctionType and is_sent_by_value(found):
-            self.imports += facts_of(found.__code__).imports
-            for name in facts_of(found.__code__).global_names:
+            facts = facts_of(found.__code__)
+            self.imports += facts.imports
+            self.imports += (name for name in facts.members if not name.startswith("."))
+            for name in facts.global_names:
                 value = found.__globals__.get(name, MISSING)
                 self._globals.append((found.__globals__, name, value))
             if not is_root:

@@ -7,6 +7,7 @@ survives, and the history, other tasks and other clients need not know of it.
 
 from __future__ import annotations
 
+import io
 import marshal
 import operator
 import re
@@ -51,6 +52,7 @@ class Expected(NamedTuple):
     inodes: dict[Use, int]  # of the files that they name on the client
     reads_environment: bool
     versions: tuple[tuple[str, str], ...] = ()  # of the engines' packages, as in the keys
+    hides_imports: bool = False  # whether it may get a loaded module without any event
 
 
 FolderReport = tuple[dict[str, State], dict[str, State]]
@@ -176,11 +178,23 @@ def digest_of_part(label: str, value: Any) -> bytes | None:  # noqa: ANN401 - an
     is_loose = ATTRIBUTE in label or (label.startswith(MAIN) and not _is_flat(value))
     if type(value) is CACHED or is_loose:
         return None  # the program's objects are sent, and their copies may differ in details
-    hasher = ValueHasher(lambda code: getattr(code, "__qualname__", "module"))
+    hasher = _PartHasher(lambda code: getattr(code, "__qualname__", "module"))
     try:
         return hasher.digest(value, label, is_lenient=True)
     except CannotCache:
         return None
+
+
+class _PartHasher(ValueHasher):
+    """Ignores what engines set up differently: streams, and how processes are started."""
+
+    def _add(self, value: object) -> None:
+        streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
+        bases = type(value).__mro__
+        is_text = io.TextIOBase in bases or io.TextIOWrapper in bases
+        is_stream = is_text or (value is not None and id(value) in map(id, streams))
+        is_context = type(value).__module__ == "multiprocessing.context"  # as in `cpu_count`
+        super()._add(... if is_stream or is_context else value)
 
 
 def _is_flat(value: Any) -> bool:  # noqa: ANN401 - any object

@@ -6,16 +6,19 @@ together with the digest of the function.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import io
 import itertools
 import os
 import pickle
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
-from types import FunctionType, MappingProxyType
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, NamedTuple
 
+from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.serialize import payload
@@ -29,6 +32,11 @@ from parallelz.serialize.fingerprints.agreement import (
 )
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.environment import state_of_file
+from parallelz.serialize.fingerprints.found_by_name import (
+    ENTRY_POINT,
+    OF_SCRIPT,
+    states_of_modules,
+)
 from parallelz.serialize.fingerprints.functions import READ_ENVIRONMENT, Fingerprint
 from parallelz.serialize.fingerprints.uses import Use, working_directory
 from parallelz.serialize.fingerprints.values import (
@@ -37,8 +45,11 @@ from parallelz.serialize.fingerprints.values import (
     ValueHasher,
     plain_bytes,
 )
+from parallelz.serialize.functions.quoted_names import IN_SCRIPT
+from parallelz.serialize.functions.whole_script import call_with_script, naming
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
-from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.modules.script import script_globals
+from parallelz.serialize.modules.user_modules import is_own, words_in
 from parallelz.serialize.payload import Call, Payload
 from parallelz.serialize.reducers.sentinels import SENTINELS
 from parallelz.structures.key_table import KeyTable
@@ -51,6 +62,8 @@ TEXTS_MAX = 2000  # strings of a function, for which engines look whether they n
 _MARKS_OF_UNIQUE = (b"_class_of", b"by_value.class_states", b"reducers.sentinels")
 _ROW_TYPES = (dict, tuple, list)
 _READ_DIRECTORY = frozenset(["getcwd", "cwd", "abspath", "realpath", "resolve", "absolute"])
+_UNPICKLING = frozenset(["pickle", "_pickle", "cloudpickle", "dill", "joblib", "torch"])
+_HIDE_IMPORTS = frozenset(["__import__", "pydoc"])
 
 _are_plain = PLAIN_TYPES.issuperset
 
@@ -82,11 +95,15 @@ class CallKeys:
         Those of the engines. By default, those of this program.
     is_former
         Whether to compute the keys of releases before 0.2.0, which include states of files.
+    at_module
+        See `Fingerprint`.
 
     Attributes
     ----------
     digest, parts, context
         Of the function.
+    code_states
+        The digests of what tasks may load by name; see `found_by_name`.
 
     Raises
     ------
@@ -103,9 +120,11 @@ class CallKeys:
         cwd: str = "",
         versions: EngineVersions | None = None,
         is_former: bool = False,
+        at_module: Callable[[str], object] = len,
     ) -> None:
         self._check, self._is_former = check, is_former
-        self._function = found = Fingerprint(function, is_former=is_former)
+        self._fingerprint = partial(Fingerprint, is_former=is_former, at_module=at_module)
+        self._function = found = self._fingerprint(function)
         check(found)
         self.versions = versions or EngineVersions({})
         self.parts = {**self.versions.parts_of(found), **more_parts}
@@ -123,6 +142,42 @@ class CallKeys:
         self._met: list[Context] = []  # of the code in the latest call
         self._made, self._repeats = KeyTable(), Counter[bytes]()
         self._file_states: dict[str, bytes] = {}
+        self._quoted, self._namespaces = found.quoted, found.namespaces
+        scripts = (each for each in self._namespaces if each["__name__"] in MAIN_HOMES)
+        self._script = next(scripts, None) or script_globals()
+        self._quoted_digests: dict[tuple[object, ...], bytes] = {}
+        self._shipped_names: set[str] = set()
+        self._shipped_classes: dict[int, type] = {}
+        self.code_states = states_of_modules()
+        self._note_script(found, self.digest)
+        if _may_unpickle(found):
+            self._note_classes()
+
+    def shipped(self, function: Any) -> Any:  # noqa: ANN401 - any callable
+        """Return the function with what it may look up in the script, for the calls so far."""
+        if not (self._shipped_names or self._shipped_classes):
+            return function
+        names = naming(sorted(self._shipped_names), self._script)
+        return partial(call_with_script, (*self._shipped_classes.values(), names), function)
+
+    def _note_script(self, found: Fingerprint, digest: bytes) -> None:
+        """Note the parts of the script that a digest covers."""
+        self._shipped_names |= found.quoted_names
+        self._shipped_classes |= {id(each): each for each in found.subclasses}
+        for code in found.code:
+            if code.__module__ in MAIN_HOMES:
+                self.code_states.setdefault(OF_SCRIPT + code.__qualname__, digest)
+        if found.quoted_names and any(map(IN_SCRIPT.search, found.texts | found.hasher.texts)):
+            self.code_states[ENTRY_POINT] = self.digest
+
+    def _note_classes(self) -> None:
+        """Note the script's classes. Each counts only for the tasks that unpickle it."""
+        for name, value in [*self._script.items()]:
+            is_class = issubclass(type(value), type) and value.__qualname__ == name
+            if is_class and value.__module__ in MAIN_HOMES:
+                with contextlib.suppress(CannotCache):  # these tasks' results are not stored
+                    self.code_states[OF_SCRIPT + name] = self._name_of(value).encode()
+                    self._shipped_names.add(name)
 
     def look_again(self) -> None:
         """Forget the files and arrays of earlier calls, because they may have changed."""
@@ -161,6 +216,7 @@ class CallKeys:
             inodes,
             self.reads_environment,
             (*self.versions.expected.items(),),
+            hides_imports=bool(_HIDE_IMPORTS & found.words),
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:
@@ -178,10 +234,36 @@ class CallKeys:
             key = hashlib.blake2b(plain_bytes(args), digest_size=DIGEST_BYTES).digest()
             if str in map(type, values):
                 context = Context([each for each in values if type(each) is str])
+        if context.texts and (texts := self._quoted.candidates(context.texts)):
+            digests = sorted({each for text in texts for each in self._digests_behind(text)})
+            key = digest_of([key, *digests]) if digests else key
         if key in self._repeats or not self._made.add(key):
             self._repeats[key] += 1
             key = digest_of([key, plain_bytes(self._repeats[key] + 1)])
         return key, context
+
+    def _digests_behind(self, text: str) -> Iterator[bytes]:
+        """Yield a digest for each variable that a query or formula in an argument names."""
+        for names in self._namespaces:
+            for name in self._quoted.in_text(text, names):
+                words = words_in(text) if type(names[name]) is ModuleType else frozenset()
+                if names is self._script:
+                    if IN_SCRIPT.search(text):
+                        self.code_states[ENTRY_POINT] = self.digest
+                    if name in self._function.program_names and not words:
+                        continue
+                    self._shipped_names.add(name)
+                if (known := (id(names), name, words)) not in self._quoted_digests:
+                    self._quoted_digests[known] = self._read(naming([name], names), words)[1]
+                yield self._quoted_digests[known]
+
+    def _read(self, code: object, words: Iterable[str] = ()) -> tuple[Fingerprint, bytes]:
+        """Return the fingerprint and digest of code that the function may use."""
+        found = self._fingerprint(code, self._function.words.union(words))
+        self._check(found)
+        digest = digest_of_parts(self.versions.parts_of(found))
+        self._note_script(found, digest)
+        return found, digest
 
     def _flat(self, args: tuple[Any, ...]) -> Sequence[object] | None:
         """Return all values if the arguments are plain, but for one row of plain parameters."""
@@ -222,9 +304,7 @@ class CallKeys:
         identity = code if isinstance(code, str) else id(code)
         known = self._others.get(identity)
         if known is None:
-            found = Fingerprint(code, self._function.words, is_former=self._is_former)
-            self._check(found)
-            digest = digest_of_parts(self.versions.parts_of(found))
+            found, digest = self._read(code)
             known = (digest.hex(), _context_of(found, digest), code)
             # An endless input may make a new function for each item, or change what it reads.
             if not (type(code) is FunctionType and is_sent_by_value(code)):
@@ -253,6 +333,11 @@ class CallKeys:
 def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
     """Return one digest for all parts of a fingerprint."""
     return digest_of([plain_bytes(sorted(parts.items()))])
+
+
+def _may_unpickle(found: Fingerprint) -> bool:
+    loads = found.words & {"load", "loads"} and found.modules & _UNPICKLING
+    return bool(loads) or "read_pickle" in found.words
 
 
 def _context_of(found: Fingerprint, digest: bytes) -> Context:

@@ -16,8 +16,8 @@ import re
 import sys
 import warnings
 from collections import deque
-from collections.abc import Iterable
-from itertools import pairwise
+from collections.abc import Callable, Iterable
+from itertools import pairwise, product
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar, cast
 
@@ -30,19 +30,26 @@ from parallelz.serialize.by_value.pickler import (
     module_with,
 )
 from parallelz.serialize.by_value.type_forms import LIMITS, attributes_of_members, limits_of
-from parallelz.serialize.by_value.walk import attributes_of_class
-from parallelz.serialize.bytecode import Facts, facts_of, instructions
+from parallelz.serialize.by_value.walk import attributes_of_class, used_by
+from parallelz.serialize.bytecode import facts_of, operations
 from parallelz.serialize.conditions import provide
 from parallelz.serialize.fingerprints.environment import (
     distributions_behind,
     state_of_file,
     versions_behind,
 )
-from parallelz.serialize.fingerprints.values import ModuleName, ValueHasher, plain_bytes
+from parallelz.serialize.fingerprints.values import (
+    PLAIN_TYPES,
+    ModuleName,
+    StepHasher,
+    ValueHasher,
+    plain_bytes,
+)
+from parallelz.serialize.functions.quoted_names import QuotedNames, strings_of
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import Source
-from parallelz.serialize.modules.files import find_module, imports_in
+from parallelz.serialize.modules.files import IMPORT_ANY_NAME, find_module, imports_in
 from parallelz.serialize.reducers.annotations import (
     annotations_of,
     are_read_by,
@@ -56,7 +63,6 @@ from parallelz.serialize.reducers.sentinels import SENTINELS
 _IGNORED = frozenset(["__doc__", "__firstlineno__", "__slotnames__", "__module__"])
 _READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
 _READ_ANY_ATTRIBUTE = frozenset(["getattr", "attrgetter", "vars", "__dict__"])
-_IMPORT_ANY_NAME = frozenset(["import_module", "__import__", "spec_from_file_location"])
 _READ_ARGUMENTS = frozenset(["argv", "parse_args", "parse_known_args"])
 READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
 _EXPANDED_NAME = re.compile(r"\$\{?(\w+)")
@@ -64,38 +70,41 @@ _READ_DOCSTRINGS = frozenset(["__doc__", "getdoc"])
 _IMPORT_ERRORS = frozenset(["ImportError", "ModuleNotFoundError"])
 _DRAW = frozenset(["plot", "savefig"])  # as through pandas, which does not require matplotlib
 _SETTINGS_WITHOUT_EFFECT = ("sys", "multiprocessing.managers")  # they only cause errors
+_QUOTED_ATTRIBUTE = re.compile(r"\.([^\W\d]\w*)")
+_WITH_CONSTANT = frozenset(dis.opname[each] for each in dis.hasconst)
+_ENVIRONMENT_LABEL = "the environment variable "
 _HEAP_TYPE = 1 << 9  # the flag of classes that were not written in C
 
 
 @functools.lru_cache(maxsize=4096)
 def digest_of_code(code: CodeType) -> bytes:
     """Return a digest of code and the code inside it, without line numbers and docstrings."""
-    steps = instructions(code)
+    steps = [*operations(code)]
     listed: list[object] = []
-    for step, following in pairwise([*steps, steps[-1]]):
-        if following.opname == "STORE_NAME" and following.argval in _IGNORED:
+    for (name, argument), (following, stored) in pairwise([*steps, steps[-1]]):
+        if following == "STORE_NAME" and code.co_names[stored or 0] in _IGNORED:
             continue
-        if step.opcode not in dis.hasconst:
-            listed.append((step.opname, step.arg))
+        if name not in _WITH_CONSTANT:
+            listed.append((name, argument))
         else:  # by value, because a docstring shifts the numbers of the constants
-            constant = code.co_consts[step.arg or 0]
+            constant = code.co_consts[argument or 0]
             is_code = isinstance(constant, CodeType)
-            listed.append((step.opname, digest_of_code(constant) if is_code else constant))
+            listed.append((name, digest_of_code(constant) if is_code else constant))
     counts = (code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount)
     names = (code.co_name, code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars)
     flags = code.co_flags & 0x3EF  # neither nesting, docstrings nor imports from __future__
     whole = (listed, counts, names, flags, code.co_exceptiontable)
-    return ValueHasher(str).digest(whole, "code")
+    return StepHasher(str).digest(whole, "code")
 
 
 @functools.lru_cache(maxsize=1024)
-def _read_module(text: str) -> tuple[bytes, Facts]:
+def _read_module(text: str) -> tuple[bytes, CodeType]:
     try:
         with warnings.catch_warnings(action="ignore"):  # importing it gives them
             code = compile(text, "", "exec", dont_inherit=True)
     except (SyntaxError, ValueError):
-        return digest_of([plain_bytes(text)]), facts_of(compile("", "", "exec"))
-    return digest_of_code(code), facts_of(code)
+        return digest_of([plain_bytes(text)]), compile("", "", "exec")
+    return digest_of_code(code), code
 
 
 class Fingerprint:
@@ -107,6 +116,10 @@ class Fingerprint:
         The names of attributes that other code may read from the modules in `root`.
     is_former
         Whether to compute the parts of releases before 0.2.0, which include states of files.
+    with_unnamed
+        Whether to cover what it finds by strings, by `getattr` or as subclasses.
+    at_module
+        Called with the name of each of the user's modules before some of its code is read.
 
     Attributes
     ----------
@@ -125,6 +138,9 @@ class Fingerprint:
         The variables of the user's modules that it reads, as pairs of module and name.
     unique
         The classes and sentinels in it that a copy cannot replace, by their names here.
+    quoted_names, subclasses
+        The variables of the program that its strings name, and the classes that it may find
+        as subclasses. Pickling the function does not ship these.
 
     Raises
     ------
@@ -133,13 +149,20 @@ class Fingerprint:
     """
 
     def __init__(
-        self, root: object, words: Iterable[str] = (), *, is_former: bool = False
+        self,
+        root: object,
+        words: Iterable[str] = (),
+        *,
+        is_former: bool = False,
+        with_unnamed: bool = True,
+        at_module: Callable[[str], object] = len,
     ) -> None:
         python = f"{sys.implementation.name} {platform.python_version()}"
         self.parts: dict[str, bytes] = {"the version of Python": _digest(python)}
-        self._is_former = is_former
+        self._is_former, self._at_module = is_former, at_module
         self.program_names: dict[str, str] = {}
         self.missing: set[str] = set()
+        self._provided: set[str] = set()
         self.module_variables: list[tuple[ModuleType, str]] = []
         self.unique: dict[str, object] = {}
         self.hasher = ValueHasher(self._name_of, is_former=is_former)
@@ -155,8 +178,14 @@ class Fingerprint:
         self.words = set(words)
         self.texts: set[str] = set()
         self._imported: set[str] = set()  # the original names of libraries' functions
+        self._library_classes: dict[int, type] = {}
+        self._siblings: list[str] = []  # of ``from . import name`` in functions
+        self.quoted_names: set[str] = set()
+        self.subclasses: list[type] = []
         self._put("the function or its bound arguments", root)
         self._follow()
+        if with_unnamed:
+            self._follow_unnamed(root)
         self._add_surroundings()
         for path in self.hasher.paths.values() if is_former else ():
             self.parts[f"the file {path}"] = state_of_file(path)
@@ -168,6 +197,17 @@ class Fingerprint:
     def functions(self) -> list[FunctionType]:
         """The functions whose code it covers."""
         return [each for each in self.code if isinstance(each, FunctionType)]
+
+    @property
+    def namespaces(self) -> list[dict[str, Any]]:
+        """The globals of the user's functions among these."""
+        found = {id(each.__globals__): each.__globals__ for each in self.functions}
+        return [each for each in found.values() if user_modules.is_own(each.get("__name__"))]
+
+    @property
+    def quoted(self) -> QuotedNames:
+        """The rules by which its strings name variables."""
+        return QuotedNames(self.words, self.modules | self.packages)
 
     def _put(self, label: str, value: object, *, is_lenient: bool = False) -> str:
         """Add a part; return its label, which has a number if another part has the same."""
@@ -196,6 +236,8 @@ class Fingerprint:
             self._add_module(module)
         if not is_by_value and not _is_users(module):
             self._imported.add(code.__qualname__)
+            if isinstance(code, type) and module.split(".")[0] not in sys.stdlib_module_names:
+                self._library_classes[id(code)] = code
             return f"{module}.{code.__qualname__}"
         prefix = "" if module in MAIN_HOMES else f"{module}."
         label = self.labels[id(code)] = self._numbered(prefix + code.__qualname__)
@@ -207,7 +249,6 @@ class Fingerprint:
 
     def _follow(self) -> None:
         """Add the code that was found, and all that it refers to."""
-        provided: set[str] = set()
         last_size = None
         while (size := (len(self.parts), len(self._held), len(self.words))) != last_size:
             while self._waiting:
@@ -221,14 +262,87 @@ class Fingerprint:
                 if guarded.condition is provide:
                     modules, values = cast("tuple[list[str], list[str]]", guarded.args)
                     self._add_imports(modules, "it")
-                    provided.update(values, (name.partition(".")[0] for name in modules))
+                    self._provided.update(values, (name.partition(".")[0] for name in modules))
             for module in list(self._held.values()):
                 self._add_attributes(module)
             self._add_annotations()
             self._add_type_parameters()
             # Repeat until a round adds nothing, and leaves nothing to look at.
             last_size = None if self._waiting or self.hasher.guarded else size
-        self.missing -= provided
+        self.missing -= self._provided
+
+    # -- what code finds without naming it -------------------------------------------------
+
+    def _follow_unnamed(self, root: object) -> None:
+        """Add it last, because the digests in stored keys depend on the order of the parts."""
+        while True:
+            size = len(self.parts), len(self.words)
+            self._add_quoted()
+            self._add_subclasses()
+            if chosen := self._code_to_choose_from(root):
+                self._add_chosen(chosen)
+            if size == (len(self.parts), len(self.words)):
+                return
+            self._follow()
+
+    def _add_quoted(self) -> None:
+        """Add the variables that queries and formulas name."""
+        quoted, namespaces = self.quoted, self.namespaces
+        texts = [(text, set[str]()) for text in sorted(quoted.candidates(self.hasher.texts))]
+        for function in self.functions:
+            local = {*function.__code__.co_varnames, *function.__code__.co_cellvars}
+            texts += ((text, local) for text in sorted(quoted.candidates(strings_of(function))))
+        for (text, local), names in product(texts, namespaces):
+            home = names["__name__"]
+            for name in sorted(quoted.in_text(text, names) - local):
+                if type(names[name]) is ModuleType and _is_users(names[name].__name__):
+                    self.words.update(_QUOTED_ATTRIBUTE.findall(text))
+                if home in MAIN_HOMES:
+                    self.quoted_names.add(name)
+                    self.program_names.setdefault(name, "one of its strings")
+                self._add_variable(
+                    names, name, None if home in MAIN_HOMES else sys.modules.get(home)
+                )
+
+    def _add_subclasses(self) -> None:
+        if "__subclasses__" not in self.words:
+            return
+        for base in [*self.code, *self._library_classes.values()]:
+            label = f"the list of subclasses of {self._name_of(base)}"
+            if isinstance(base, type) and label not in self.parts:
+                found: list[type] = type.__subclasses__(base)
+                if own := [each for each in found if user_modules.is_own(each.__module__)]:
+                    self.subclasses += own
+                    self._put(label, own)
+
+    def _code_to_choose_from(self, root: object) -> list[object]:
+        """Return the user's code that only something like ``getattr(module, name)`` reaches."""
+        near = {id(root)} if _READ_ANY_ATTRIBUTE & self.words else set()
+        namespaces = []
+        for function in self.functions:
+            facts, names = facts_of(function.__code__), function.__globals__
+            if has_getattr := bool(_READ_ANY_ATTRIBUTE & facts.words):
+                near.update(map(id, [*used_by(function), *names.values()]))
+            reads_itself = has_getattr and "modules" in facts.words  # ``sys.modules[__name__]``
+            if reads_itself or _READ_ANY_NAME.intersection(facts.global_names):
+                namespaces += [names] if _is_users(names.get("__name__", "")) else []
+        namespaces += (vars(module) for module in self._held.values() if id(module) in near)
+        values = [names[name] for names in namespaces for name in sorted(names)]
+        values += map(sys.modules.get, self._siblings)
+        return [each for each in values if id(each) not in self.labels and _is_in_module(each)]
+
+    def _add_chosen(self, code: list[object]) -> None:
+        """Add the data that this code reads. The sources of its modules cover the rest."""
+        found = _WholeFingerprint(code, self.words, at_module=self._at_module)
+        for module, name in found.module_variables:
+            self._add_variable(vars(module), name, module)
+        for kind in found.code:
+            for name, value in [*vars(kind).items()] if id(kind) not in self.labels else ():
+                if type(value) in PLAIN_TYPES and not name.startswith("_"):
+                    self.parts[f"the attribute {found.labels[id(kind)]}.{name}"] = _digest(
+                        value
+                    )
+        self.parts |= {k: v for k, v in found.parts.items() if k.startswith(_ENVIRONMENT_LABEL)}
 
     # -- functions and classes -------------------------------------------------------------
 
@@ -260,10 +374,12 @@ class Fingerprint:
             self._add_module(module.__name__)
             if not _is_users(module.__name__):
                 return []  # its version stands for its variables
+            self._at_module(module.__name__)
         read = facts_of(code)
         self.words |= read.words
         self.texts |= read.texts
-        _check_dynamic(function, label, is_of_program=is_of_program)
+        if is_of_program:
+            _check_dynamic(function, label)
         self._add_imports_of(function, label, module)
         if module is not None and not _READ_ANY_NAME.isdisjoint(read.global_names):
             self._add_data(module)
@@ -320,11 +436,13 @@ class Fingerprint:
     ) -> None:
         """Add the modules that a function imports when it runs."""
         code = function.__code__
-        names = facts_of(code).imports
+        names, members = facts_of(code).imports, facts_of(code).members
         if module is not None:  # its source tells what it imports; these may be relative
-            relative = (f"{module.__package__}.{name}" for name in names)
+            relative = [f"{module.__package__}.{name}" for name in names]
+            self._siblings += (f"{module.__package__}{k}" for k in members if k[0] == ".")
             self._add_imports(filter(user_modules.is_own, (*names, *relative)), None)
         else:
+            user_modules.want(name for name in (*names, *members) if name[0] != ".")
             is_optional = not _IMPORT_ERRORS.isdisjoint(facts_of(code).words)
             self._add_imports(names, None if is_optional else label)
 
@@ -405,16 +523,18 @@ class Fingerprint:
 
     def _add_source(self, name: str, source: Source) -> Iterable[str]:
         """Add the code of an own module; return the modules that it may import."""
-        digest, read = _read_module(source.text or "")
+        self._at_module(name)
+        text = source.text or ""
+        digest, code = _read_module(text)
         self.parts[f"the module {name}"] = _digest(digest, goes_by_value(name))
         if name not in sys.modules:  # so nothing tells which of its code is used
-            self.words |= read.words
-            self.texts |= read.texts
+            self.words |= facts_of(code).words
+            self.texts |= facts_of(code).texts
         package = name if source.is_package else name.rpartition(".")[0]
-        imported = imports_in(source.text or "", package)
-        if _IMPORT_ANY_NAME.isdisjoint(read.words):
-            return imported
-        return *imported, *sorted(user_modules.current().sources)
+        imported = imports_in(text, package)
+        if _imports_any_name(code):
+            return *imported, *sorted(user_modules.current().sources)
+        return imported
 
     def _add_surroundings(self) -> None:
         """Add what the code can read without referring to it."""
@@ -428,7 +548,7 @@ class Fingerprint:
         if not READ_ENVIRONMENT.isdisjoint(self.words):
             named = {*self.texts, *_EXPANDED_NAME.findall(" ".join(self.texts))}
             for name in sorted((named | self.hasher.texts).intersection(os.environ)):
-                self._put(f"the environment variable {name}", os.environ[name])
+                self._put(_ENVIRONMENT_LABEL + name, os.environ[name])
         if not _READ_DOCSTRINGS.isdisjoint(self.words):
             self._put("a docstring", [each.__doc__ for each in self.code], is_lenient=True)
 
@@ -457,12 +577,26 @@ class Fingerprint:
                 )
 
 
-def _check_dynamic(function: FunctionType, label: str, *, is_of_program: bool) -> None:
+class _WholeFingerprint(Fingerprint):
+    """Follows the code that `getattr` may choose, like any other."""
+
+    def _add_chosen(self, code: list[object]) -> None:
+        for each in code:
+            self._name_of(each)
+        self._follow()
+
+
+def _imports_any_name(code: CodeType) -> bool:
+    """Return whether code may import by a computed name, without the cost of `facts_of`."""
+    inner = (each for each in code.co_consts if isinstance(each, CodeType))
+    return not IMPORT_ANY_NAME.isdisjoint(code.co_names) or any(map(_imports_any_name, inner))
+
+
+def _check_dynamic(function: FunctionType, label: str) -> None:
     """Raise CannotCache if a function chooses its variables or modules only when it runs."""
     facts = facts_of(function.__code__)
-    found = _IMPORT_ANY_NAME & facts.words
-    if is_of_program:
-        found |= _READ_ANY_NAME.intersection(facts.global_names) - function.__globals__.keys()
+    found = IMPORT_ANY_NAME & facts.words
+    found |= _READ_ANY_NAME.intersection(facts.global_names) - function.__globals__.keys()
     if found:
         raise CannotCache(
             f"{label} uses {min(found)}(), so its code does not show which variables or modules"
@@ -480,6 +614,14 @@ def _inherited_annotations(kind: type) -> object:
 
 def _is_code(value: object) -> bool:
     return issubclass(type(value), FunctionType | type | ModuleType)
+
+
+def _is_in_module(value: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether this is a module of the user, or a function or class from one."""
+    if not _is_code(value):
+        return False
+    name = value.__name__ if isinstance(value, ModuleType) else value.__module__
+    return name in user_modules.current().sources
 
 
 def _is_users(name: str) -> bool:

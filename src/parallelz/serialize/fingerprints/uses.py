@@ -30,10 +30,11 @@ from parallelz.system.files import changed_ns as time_of_change
 from parallelz.system.files import paths
 from parallelz.system.files.privacy import make_private_dir
 
-CONTENT, SIZE, LOG, LISTING, MATCHES, TREE, VARIABLE, LINK = range(8)
+CONTENT, SIZE, LOG, LISTING, MATCHES, TREE, VARIABLE, LINK, CODE = range(9)
 """What counts: a file's bytes; its kind and size; that it still has what was appended to it;
 the names in a folder; those that match a pattern; all files in a folder or behind a pattern;
-the value of an environment variable; the target of a link. These numbers are stored."""
+the value of an environment variable; the target of a link; a label of `found_by_name`. These
+numbers are stored."""
 
 Use = tuple[int, str]
 """What counts, and the name as the task has given it."""
@@ -121,7 +122,7 @@ class Surroundings:
                     yield CONTENT, name
                 elif are_paths or not self.is_common(name):
                     yield TREE, name
-            elif is_pattern and root_of(name) != os.sep and any(self._matches(name)):
+            elif is_pattern and not _is_root(root_of(name)) and any(self._matches(name)):
                 yield TREE, name
 
     def _may_exist(self, name: str) -> bool:
@@ -139,7 +140,8 @@ class Surroundings:
 
     def is_common(self, name: str) -> bool:
         """Return whether a folder has files of all kinds, as the working directory does."""
-        folder = os.path.normcase(os.path.join(os.path.abspath(self.path(name)), ""))
+        path = os.path.abspath(self.path(name)).replace("//", "/")  # POSIX keeps two at first
+        folder = os.path.normcase(os.path.join(path, ""))
         common = (self.cwd, _expanduser("~"), tempfile.gettempdir(), *paths.SCRATCH_FOLDERS)
         return any(os.path.normcase(each + os.sep).startswith(folder) for each in common)
 
@@ -307,6 +309,10 @@ def root_of(pattern: str) -> str:
     parts = pattern.split(os.sep)
     fixed = [*itertools.takewhile(lambda part: not _WILDCARD.search(part), parts)]
     return os.sep.join(fixed) or (os.sep if fixed else os.curdir)
+
+
+def _is_root(name: str) -> bool:
+    return not os.path.normpath(name).strip(os.sep)
 
 
 def text_of_use(use: Use) -> str:

@@ -99,8 +99,18 @@ class ValueHasher:
         self._is_former = is_former
         self._name_of = name_of
         self._outer = outer or {}
+        self._write: Callable[[Any], object] = len
+        self._label, self._count, self._is_lenient = "", 0, False
+        self.seen: Seen = {}
+        self.paths: dict[str, str] = {}
+        self.guarded: list[dependent[..., object]] = []
+        self.texts: set[str] = set()
+        self.arrays: dict[int, tuple[weakref.ref[Any], bytes]] = {}
+
+    @functools.cached_property
+    def _reducers(self) -> Mapping[type, Callable[[Any], object]]:
         tensor = imported_class("torch", "Tensor")
-        self._reducers: Mapping[type, Callable[[Any], object]] = {
+        return {
             **cloudpickle.Pickler.dispatch_table,
             # Stored keys have what differs between systems as pickle reduces it.
             **{
@@ -117,13 +127,6 @@ class ValueHasher:
             TypeVar: lambda variable: (TypeVar, (variable.__name__,)),
             ForwardRef: reduce_forward_ref,
         }
-        self._write: Callable[[Any], object] = len
-        self._label, self._count, self._is_lenient = "", 0, False
-        self.seen: Seen = {}
-        self.paths: dict[str, str] = {}
-        self.guarded: list[dependent[..., object]] = []
-        self.texts: set[str] = set()
-        self.arrays: dict[int, tuple[weakref.ref[Any], bytes]] = {}
 
     def digest(self, value: object, label: str, *, is_lenient: bool = False) -> bytes:
         """Return the digest of a value.
@@ -306,6 +309,22 @@ class ValueHasher:
             [*part] if place in (3, 4) and part is not None else part
             for place, part in enumerate(made)
         ]
+
+
+class StepHasher(ValueHasher):
+    """Gives the same digests faster, if each list has pairs of an instruction and a value."""
+
+    def _add_container(self, value: Any) -> None:  # noqa: ANN401 - one of `_CONTAINERS`
+        if type(value) is not list:
+            super()._add_container(value)
+            return
+        self._mark("list", len(value))
+        mark_of_pair = b"!" + plain_bytes(("tuple", 2))
+        for step in value:
+            if type(step[1]) in PLAIN_TYPES:
+                self._write(mark_of_pair + plain_bytes(step))
+            else:
+                self._add(step)
 
 
 def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a function of numba

@@ -41,6 +41,7 @@ from parallelz.serialize.functions.definitions import (
     with_modules,
 )
 from parallelz.serialize.functions.object_graph import Graph, Splitter
+from parallelz.serialize.functions.whole_script import call_with_script
 from parallelz.serialize.inspection import goes_by_value, is_importable
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
@@ -178,9 +179,8 @@ class DefinitionCache:
             # First, because another thread may change something now.
             snapshot = Snapshot(function, _SNAPSHOT_BYTES_MAX, splitter.contents.of)
             large = _large_carried_by(function, snapshot)
-            if type(function) is FunctionType:
-                user_modules.want(snapshot.imports)
-            elif snapshot.is_complete and not large:
+            user_modules.want(snapshot.imports)
+            if type(function) is not FunctionType and snapshot.is_complete and not large:
                 wrapped = copyable(function)
             definition, variables = self._pickled(function, splitter, wrapped, large)
         kept = _Kept(definition, is_for, snapshot, variables)
@@ -304,7 +304,7 @@ def name_of(function: Callable[..., object] | Reference) -> str:
     if isinstance(function, Reference):
         return function.name
     if isinstance(function, partial):
-        return name_of(function.func)
+        return name_of(function.args[1] if function.func is call_with_script else function.func)
     name: str | None = getattr(function, "__name__", None)
     owner = getattr(function, "__self__", None)
     if name is None:

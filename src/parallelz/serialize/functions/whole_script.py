@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import keyword
 import re
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
@@ -18,6 +19,7 @@ from weakref import WeakKeyDictionary
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.functions.quoted_names import QuotedNames, strings_of
 from parallelz.serialize.reducers.table import MAIN_MODULES
 
 
@@ -25,7 +27,8 @@ class _Needs(NamedTuple):
     namespace: dict[str, Any]
     all_names: bool
     classes: bool
-    names: frozenset[str]  # as in pandas' ``table.query("size > @limit")``
+    quoted: QuotedNames
+    texts: list[str]  # as in pandas' ``table.query("size > @limit")``
 
 
 _known: WeakKeyDictionary[FunctionType, _Needs | None] = WeakKeyDictionary()
@@ -42,12 +45,11 @@ def with_script(function: Any, heritage: Heritage | None) -> Any:  # noqa: ANN40
     if needs is None:
         return function
     inherited = {} if heritage is None else heritage.variables[""]
+    quoted = {k for text in needs.texts for k in needs.quoted.in_text(text, needs.namespace)}
     names = tuple(
         name
         for name, value in list(needs.namespace.items())
-        if needs.all_names
-        or name in needs.names
-        or (needs.classes and type in type(value).__mro__)
+        if needs.all_names or name in quoted or (needs.classes and type in type(value).__mro__)
         if name.isidentifier()
         and not keyword.iskeyword(name)
         and not _OF_PYTHON.fullmatch(name)
@@ -55,11 +57,19 @@ def with_script(function: Any, heritage: Heritage | None) -> Any:  # noqa: ANN40
     )
     if not names:
         return function
-    return partial(call_with_script, FunctionType(_naming(names), needs.namespace), function)
+    return partial(call_with_script, naming(names, needs.namespace), function)
+
+
+def naming(names: Iterable[str], namespace: dict[str, Any]) -> FunctionType:
+    """Return a function that reads these globals, so that they are sent with it."""
+    return FunctionType(_naming(tuple(names)), namespace)
 
 
 def for_map(function: Any, heritage: Heritage | None, *, is_cached: bool) -> Any:  # noqa: ANN401
-    """Return what `parallelz.map` sends for a function."""
+    """Return what `parallelz.map` sends for a function.
+
+    The cache itself adds the parts of the script that its keys cover; see `CallKeys.shipped`.
+    """
     return function if is_cached else with_script(function, heritage)
 
 
@@ -70,13 +80,15 @@ def _needs_of(function: object) -> _Needs | None:
     found = (each for each in walk(function) if type(each) is FunctionType)
     own = [each for each in found if each.__globals__.get("__name__", "") in MAIN_MODULES]
     facts = [facts_of(each.__code__) for each in own]
-    texts = (text for each in facts if each.words & {"query", "eval"} for text in each.texts)
+    words = {word for each in facts for word in each.words}
+    imported = {name for each in facts for name in each.imports}
+    quoted = QuotedNames(words, imported.union(sys.modules))
+    texts = quoted.candidates(text for each in own for text in strings_of(each))
     needs = (
         any({"globals", "eval", "exec"}.intersection(each.global_names) for each in facts),
         any(each.words & {"__subclasses__", "pickle", "read_pickle"} for each in facts),
-        frozenset(name for text in texts for name in re.findall(r"@(\w+)", text)),
     )
-    return _Needs(own[0].__globals__, *needs) if any(needs) else None
+    return _Needs(own[0].__globals__, *needs, quoted, texts) if any(needs) or texts else None
 
 
 @lru_cache(maxsize=16)

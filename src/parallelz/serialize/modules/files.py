@@ -20,6 +20,10 @@ from parallelz.errors import PACKAGE_DIR
 from parallelz.ids import digest_of
 from parallelz.serialize.modules.bundles import Source
 
+IMPORT_ANY_NAME = frozenset(["import_module", "__import__", "spec_from_file_location"])
+"""Functions that import a module whose name may be computed."""
+
+_BLOCKS = ("body", "handlers", "orelse", "finalbody", "cases")
 _STANDARD_LIBRARY = tuple(
     sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib")
 )
@@ -30,6 +34,7 @@ _PACKAGE_DIRS = tuple(  # Windows also sees slashes, in `sys.path` and from engi
     for after in {os.sep, "/"}
 )
 _LATE_IMPORT = re.compile(r"^(?!import\b|from\b).*\bimport\b", re.MULTILINE)
+_DEFINITION = re.compile(r"\n(?:def |class |@)")
 _IMPORT = re.compile(r"^[ \t]*(?:import|from)\s.*", re.MULTILINE)
 
 
@@ -210,7 +215,7 @@ def imports_in(text: str, package: str = "") -> tuple[str, ...]:
     if "import" not in text:
         return ()
     try:
-        found = [*_imported_by(ast.parse(text), package)]
+        found = [*_imported_by(_tree_with_imports(text), package)]
     except (SyntaxError, ValueError):
         found = []
         for line in _IMPORT.findall(text):
@@ -221,13 +226,24 @@ def imports_in(text: str, package: str = "") -> tuple[str, ...]:
     return tuple(dict.fromkeys(each for name in found for each in _with_parents(name)))
 
 
+def _tree_with_imports(text: str) -> ast.Module:
+    """Parse source code, if possible without the definitions after its last import."""
+    if rest := _DEFINITION.search(text, text.rindex("import")):
+        with contextlib.suppress(SyntaxError):  # the cut is inside a string
+            return ast.parse(text[: rest.start()])
+    return ast.parse(text)
+
+
 def _with_parents(name: str) -> Iterator[str]:
     parts = name.split(".")
     return (".".join(parts[:end]) for end in range(1, len(parts) + 1))
 
 
 def _imported_by(tree: ast.AST, package: str) -> Iterator[str]:
-    for node in ast.walk(tree):
+    statements = [tree]  # not `ast.walk`, which spends most of its time in expressions
+    for node in statements:  # it grows meanwhile
+        for block in _BLOCKS:
+            statements += getattr(node, block, ())
         if isinstance(node, ast.Import):
             yield from (each.name for each in node.names)
         elif isinstance(node, ast.ImportFrom):

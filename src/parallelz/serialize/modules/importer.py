@@ -71,6 +71,11 @@ class Importable:
         self._inherited = sources
         self.settings.inherit(settings)
 
+    def source_of(self, name: str) -> Source | None:
+        """Return the source that a module runs here; None if it is from the engine's file."""
+        bundle = self.placed.get(name.partition(".")[0])
+        return (self._inherited if bundle is None else bundle.sources).get(name)
+
     def begin_program(self) -> None:
         """Undo the settings that tasks of other programs have left in this process."""
         self.settings.restore()

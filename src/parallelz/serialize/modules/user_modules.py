@@ -160,7 +160,7 @@ class UserModules:
         waiting = [name]
         while waiting:
             for source in self._inside[waiting.pop()].values():
-                new = (_words_in(source.text or "") & self._inside.keys()) - found
+                new = (words_in(source.text or "") & self._inside.keys()) - found
                 found |= new
                 waiting += new
         return found - {name}
@@ -171,7 +171,8 @@ def _top(name: str) -> str:
 
 
 @functools.lru_cache(maxsize=4096)
-def _words_in(text: str) -> frozenset[str]:
+def words_in(text: str) -> frozenset[str]:
+    """Return the words of source code, also those in strings and comments."""
     return frozenset(_WORD.findall(text))
 
 

@@ -49,6 +49,17 @@ def _module(name: str) -> Private:
     return importlib.import_module(name)
 
 
+def behind_import_module() -> tuple[object, str]:
+    """Return the owner and name of a function that each call of `import_module` looks up.
+
+    The fallback misses callers that have run ``from importlib import import_module``.
+    """
+    home = sys.modules.get("importlib._bootstrap")
+    return (
+        (home, "_gcd_import") if hasattr(home, "_gcd_import") else (importlib, "import_module")
+    )
+
+
 # -- cloudpickle -----------------------------------------------------------------------
 
 _SEND_CLASSES = ("send the classes of your program", "cloudpickle")

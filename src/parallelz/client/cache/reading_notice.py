@@ -1,0 +1,28 @@
+"""Says what the cache is reading, if a large package of the user makes that slow."""
+
+from __future__ import annotations
+
+import time
+
+from parallelz.client.results.output.display import write_safely
+
+SILENT_S = 2.0  # of processor time, so that a busy computer does not blame a small module
+
+
+class ReadingNotice:
+    """Writes at most one line for a call."""
+
+    def __init__(self, function_name: str) -> None:
+        self._function_name = function_name
+        self._began_s = time.thread_time()
+        self._is_given = False
+
+    def at_module(self, name: str) -> None:
+        """Note that this module is read next."""
+        if not self._is_given and time.thread_time() - self._began_s >= SILENT_S:
+            self._is_given = True
+            write_safely(
+                "stderr",
+                f"The cache is reading the modules that {self._function_name} uses, to notice"
+                f" changes. It has reached {name}\n",
+            )

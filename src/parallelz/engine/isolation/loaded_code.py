@@ -1,0 +1,115 @@
+"""Tells which of the user's files are behind the code that tasks have loaded by name.
+
+A module stays loaded when its file changes, so the version that this engine runs counts.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tokenize
+from collections.abc import Collection, Iterable, Mapping
+
+from parallelz.errors import CannotCache
+from parallelz.serialize.fingerprints.found_by_name import (
+    ENTRY_POINT,
+    OF_SCRIPT,
+    SOURCE_OF,
+    VARIABLES_OF,
+)
+from parallelz.serialize.fingerprints.uses import CODE, CONTENT, State, Surroundings, Use
+from parallelz.serialize.modules.files import IMPORT_ANY_NAME, imports_in, is_own_file
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.reducers.table import MAIN_MODULES
+
+Loaded = tuple[str, str]
+"""The name of a module, and of what was taken from it; "" if that is unknown."""
+
+_OF_CLIENT: State = (b"", b"")  # the client fills it in
+
+imported_states: dict[str, State] = {}
+"""The states that files had when this engine imported them, as far as it has seen that."""
+
+
+def own_file_of(module: str) -> str | None:
+    """Return the file of an imported module, if that is one of the user's but no script."""
+    found = sys.modules.get(module)
+    try:  # `getattr` would make a lazy module load
+        file = object.__getattribute__(found, "__dict__").get("__file__")
+    except AttributeError:
+        return None
+    is_own = type(file) is str and module not in MAIN_MODULES and is_own_file(file)
+    return file if is_own else None
+
+
+def own_modules() -> dict[str, str]:
+    """Return the files of the user's imported modules, by name."""
+    return {name: file for name in [*sys.modules] if (file := own_file_of(name))}
+
+
+def text_in(file: str) -> str:
+    """Return the source in a file; "" if it cannot be read."""
+    try:
+        with tokenize.open(file) as opened:
+            return opened.read()
+    except (OSError, SyntaxError, UnicodeError):
+        return ""
+
+
+def uses_behind(
+    loaded: Collection[Loaded],
+    files: Mapping[str, str],
+    covered: Collection[str],
+    here: Surroundings,
+) -> dict[Use, State]:
+    """Return what code and its `with_imports` depend on, but not the `covered` sources.
+
+    Raises
+    ------
+    CannotCache
+        If this engine may run an earlier version of a file.
+    """
+    uses = {
+        (CODE, OF_SCRIPT + name.partition(".")[0] if name else ENTRY_POINT): _OF_CLIENT
+        for module, name in loaded
+        if module in MAIN_MODULES
+    }
+    for name, file in files.items():
+        uses[CODE, VARIABLES_OF + name] = _OF_CLIENT
+        if name in covered:
+            continue
+        source, use = importable.source_of(name), (CONTENT, file)
+        if source is None and not _is_current(file, here):
+            raise CannotCache(
+                f"{file} may have changed since an engine imported it. Restart the engines"
+            )
+        if source is None or (source.filename == file and source.is_in(file)):
+            uses[use] = here.state(use)
+        else:
+            uses[CODE, SOURCE_OF + name] = (source.digest, b"")
+    return uses
+
+
+def with_imports(modules: Iterable[str]) -> dict[str, str]:
+    """Return the files of the user's modules among these, and of all that they import."""
+    files: dict[str, str] = {}
+    waiting = [*modules]
+    for name in waiting:  # it grows meanwhile
+        if parent := name.rpartition(".")[0]:
+            waiting.append(parent)
+        if name in files or (file := own_file_of(name)) is None:
+            continue
+        files[name] = file
+        source = importable.source_of(name)
+        text = (source.text if source else None) or text_in(file)
+        if any(word in text for word in IMPORT_ANY_NAME):
+            return own_modules()
+        waiting += imports_in(text, name if os.path.basename(file) == "__init__.py" else parent)
+    return files
+
+
+def _is_current(file: str, here: Surroundings) -> bool:
+    if file in imported_states:
+        return here.has((CONTENT, file), imported_states[file])
+    status = here.status(file)
+    return status is not None and status.st_mtime < (importable.started_s or 0.0)

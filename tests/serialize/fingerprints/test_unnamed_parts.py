@@ -1,0 +1,107 @@
+"""Keys cover what code finds by strings, by `getattr` or as subclasses, and little else."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from parallelz.client.cache import reading_notice
+from parallelz.serialize.fingerprints.calls import CallKeys
+from parallelz.serialize.fingerprints.uses import Surroundings
+from parallelz.serialize.functions.quoted_names import QuotedNames
+from parallelz.serialize.payload import PLAIN
+
+
+def key_of(source, *args, **how):
+    names = {"__name__": "__main__"}
+    exec(source, names)
+    keys = CallKeys(names["f"], lambda _: None, {}, **how)
+    return keys.digest, keys.key_of((PLAIN, args, {}))[0]
+
+
+@pytest.mark.parametrize(
+    ("word", "package", "text", "expected"),
+    [
+        ("query", "pandas", "x < @limit", {"limit"}),
+        ("print", "pandas", "x < @limit", set()),
+        ("evaluate", "numexpr", "x * limit", {"x", "limit"}),
+        ("evaluate", "keras", "x * limit", set()),
+        ("ols", "patsy", "y ~ bend(z)", {"bend"}),
+        ("dmatrix", "patsy", "bend(z, limit)", {"bend", "limit"}),
+        ("ols", "patsy", "the limit of x", set()),
+        ("sql", "duckdb", "select x from other, table limit 3", {"table"}),
+        ("execute", "sqlite3", "select x from table", set()),
+        ("make", "gymnasium", "__main__:bend", {"bend"}),
+    ],
+)
+def test_a_string_names_variables_only_for_its_library(word, package, text, expected):
+    names = {"x": 1, "limit": 2, "bend": abs, "table": type("Table", (), {"columns": ()})()}
+    assert QuotedNames({word}, {package}).in_text(text, names) == expected
+
+
+@pytest.mark.parametrize(
+    ("source", "argument"),
+    [
+        ("def f(t): return t.query('x < @limit')", 0),
+        ("def f(t): return [t.eval(q) for q in ('x', 'x < @limit')]", 0),
+        ("Q = ['x < @limit']\ndef f(t): return t.query(Q[0])", 0),
+        ("def g(): return limit\ndef f(t, x=0): return t.query('@x < @g()')", 0),
+        ("def f(q): return T.query(q)", "x < @limit"),
+        (
+            "class A: ...\nclass B(A): ...\nclass C(B): n = limit\n"
+            "f = lambda _: A.__subclasses__()",
+            0,
+        ),
+    ],
+)
+def test_only_what_may_be_looked_up_counts(source, argument):
+    def key(limit, x):
+        return key_of(f"limit = {limit}\nx = {x}\nclass Other: n = x\n{source}", argument)
+
+    assert key(1, 1) == key(1, 2) != key(2, 1)
+
+
+@pytest.fixture
+def bench(tmp_path, monkeypatch):
+    (folder := tmp_path / "unnamed_bench").mkdir()
+    (folder / "config.py").write_text("SHIFT = 0")
+    (folder / "__init__.py").write_text(
+        "from . import config as _config\n"
+        "def f1(): return _config.SHIFT\n"
+        "def choose(n): return globals()[f'f{n}']()\n"
+        "def late():\n from . import config\n return config.SHIFT\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    yield importlib.import_module("unnamed_bench")
+    del sys.modules["unnamed_bench"], sys.modules["unnamed_bench.config"]
+
+
+@pytest.mark.parametrize("call", ["getattr(b, f'f{n}')()", "choose(n)", "late()"])
+def test_variables_behind_a_chosen_function_count(bench, call):
+    source = f"import unnamed_bench as b\nfrom unnamed_bench import *\ndef f(n): return {call}"
+    before = key_of(source)
+    assert key_of(source) == before
+    bench.config.SHIFT = 1
+    assert key_of(source) != before
+
+
+@pytest.mark.usefixtures("bench")
+def test_slow_reading_is_announced_once(monkeypatch, capsys):
+    clock = SimpleNamespace(thread_time=lambda: 0)
+    monkeypatch.setattr(reading_notice, "time", clock)
+    at_module = reading_notice.ReadingNotice("f").at_module
+    key_of("from unnamed_bench import f1 as f", at_module=at_module)
+    assert not capsys.readouterr().err
+    clock.thread_time = lambda: 3
+    key_of("from unnamed_bench import f1 as f", at_module=at_module)
+    assert capsys.readouterr().err.count("unnamed_bench") == 1
+
+
+@pytest.mark.posix(reason="two slashes begin the name of a server")
+def test_no_string_names_the_root_folder(tmp_path):
+    texts = ["/", "//", "///", "//.", "//..", "/../*/*.conf", "//*/*.conf", f"/{Path.home()}"]
+    assert not [*Surroundings(str(tmp_path)).named_by(texts)]
