@@ -23,7 +23,7 @@ _WITHOUT_WAITING = (
     "A job with a smaller n or a shorter walltime often starts sooner. If you use a Cluster,"
     " cluster.start_cluster_sync().connect_client_sync() does not wait for its engines"
 )
-WAIT_LONGER = "\nTo wait longer, raise engine_timeout"
+WAIT_LONGER = "\nTo wait longer, raise engine_timeout (for a map or Pool, in cluster_options)"
 """The end of the TimeoutError, which does not apply if its caller keeps waiting."""
 
 
