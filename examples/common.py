@@ -18,6 +18,7 @@ from typing import Any
 
 from matplotlib.figure import Figure
 
+import parallelz
 from parallelz import AsyncResult, Client, Cluster, ParallelzError
 
 FAILED, INTERRUPTED = 1, 128 + signal.SIGINT
@@ -87,6 +88,16 @@ def connected(args: argparse.Namespace, **cluster: Any) -> Iterator[Client]:  # 
             yield rc
         finally:
             rc.cancel()
+
+
+@contextmanager
+def placed(args: argparse.Namespace) -> Iterator[None]:
+    """Send `parallelz.map` to the running cluster of ``--profile``, if that is given."""
+    if args.profile is None:
+        yield
+        return
+    with connected(args) as rc, parallelz.using(rc):
+        yield
 
 
 @contextmanager

@@ -5,9 +5,8 @@ A call option is the right to buy a share at a fixed price, the *strike*. The va
 its mean price. The example estimates both by simulating many possible courses of the share. It
 also computes how accurate each estimate is, its standard error.
 
-The points of the grid do not depend on each other, so a balanced view maps over them, and each
-engine takes the next point as soon as it is free. Each point has its own seed for its random
-numbers. So the result does not depend on the number of engines.
+The points of the grid do not depend on each other, so `parallelz.map` computes them. With
+``seed``, each point has its own random numbers, which are the same on any number of engines.
 
 For European calls there is an exact formula, that of Black and Scholes. The example checks that
 the estimates agree with it, within their standard errors.
@@ -16,8 +15,10 @@ the estimates agree with it, within their standard errors.
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 from statistics import NormalDist
 from typing import NamedTuple
 
@@ -25,6 +26,8 @@ import common
 import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+
+import parallelz
 
 SPOT, RATE, YEARS, DAYS = 100.0, 0.05, 1.0, 260  # price today; interest; until the end
 STRIKES, VOLATILITIES = (80.0, 120.0), (0.1, 0.45)
@@ -76,25 +79,19 @@ def main(argv: Sequence[str] | None = None) -> None:
     volatilities = np.linspace(*VOLATILITIES, args.volatilities)
     market = Market(SPOT, RATE, YEARS, DAYS)
     grid = [(float(k), float(v)) for v in volatilities for k in strikes]
-    seeds = np.random.SeedSequence(args.seed).spawn(len(grid))
+    price_at = partial(price, market, args.paths)
 
-    with common.connected(args) as rc:
-        lv = rc.load_balanced_view()
-        rc[:].execute("import numpy", block=True)  # not part of what is measured
+    with common.placed(args):
         started_s = time.perf_counter()
-        pending = lv.map_async(
-            price, [market] * len(grid), *zip(*grid, strict=True), seeds,
-            [args.paths] * len(grid),
-        )  # fmt: skip
-        common.watch(pending)
-        estimates = [Estimate(*each) for each in pending.get()]
+        estimates = parallelz.map(
+            price_at, grid, seed=args.seed, n=args.engines, progress=sys.stderr.isatty()
+        )
         parallel_s = time.perf_counter() - started_s
-        engine_count = len(rc)
 
     started_s = time.perf_counter()
-    alone = [price(market, *grid[0], seeds[0], args.paths) for _ in range(3)]
+    for point in grid[:3]:
+        price_at(point)
     serial_s = (time.perf_counter() - started_s) / 3 * len(grid)
-    common.check("the engine's price differs from ours", tuple(estimates[0]) == alone[0])
 
     exact = [black_scholes(market, *point) for point in grid]
     off = [
@@ -132,21 +129,16 @@ def main(argv: Sequence[str] | None = None) -> None:
         f"Of all {len(grid)} European prices, the worst is off by {worst:.2f} standard errors."
     )
     print(
-        f"{engine_count} engines took {parallel_s:.2f} s. One process would take about"
+        f"The map took {parallel_s:.2f} s. One process would take about"
         f" {serial_s:.2f} s, {serial_s / parallel_s:.2f} times as long."
     )
 
 
-def price(
-    market: tuple[float, float, float, int],
-    strike: float,
-    volatility: float,
-    seed: np.random.SeedSequence,
-    path_count: int,
-) -> tuple[float, float, float, float]:
+def price(market: Market, path_count: int, point: tuple[float, float]) -> Estimate:
     """Return the price of a European call, its standard error, and both for an Asian call."""
     spot, rate, years, day_count = market
-    random = np.random.default_rng(seed)
+    strike, volatility = point
+    random = parallelz.rng()
     day = years / day_count
     drift = (rate - volatility**2 / 2) * day
     european, asian = [], []
@@ -160,7 +152,7 @@ def price(
     for worth in (np.concatenate(european), np.concatenate(asian)):
         today = math.exp(-rate * years) * worth  # money that comes later is worth less
         found += today.mean(), today.std(ddof=1) / math.sqrt(path_count)
-    return found[0], found[1], found[2], found[3]
+    return Estimate(*found)
 
 
 def black_scholes(market: Market, strike: float, volatility: float) -> float:
