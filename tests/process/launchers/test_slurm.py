@@ -295,6 +295,47 @@ with parallelz.Cluster(profile_dir={str(tmp_path)!r}, **options) as rc:
     ]
 
 
+SEEDED = """
+import os, posix, random, time, numpy, parallelz
+
+def draw(item):
+    # Each item needs its own engine. The cache would take os.access for reading an input.
+    os.mkdir(f"begun-{item}")
+    while not posix.access(f"begun-{1 - item}", os.F_OK):
+        time.sleep(0.05)
+    return random.random(), numpy.random.random()
+
+print(parallelz.map(draw, range(2), n=2, seed=1, cache="cache", progress=False))
+"""
+
+
+def test_a_script_draws_the_same_on_two_nodes_and_needs_no_job_once_cached(
+    slurm: Slurm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def job_nodes() -> dict[str, str]:
+        listed = slurm.run("squeue", "--noheader", "--states=all", "--format=%i:%N")
+        return dict(line.split(":") for line in listed.split())
+
+    def numbers_and_nodes() -> tuple[bytes, list[str]]:
+        earlier = job_nodes()
+        argv = [sys.executable, "sweep.py"]
+        numbers = subprocess.check_output(argv, cwd=tmp_path, timeout=2 * TIMEOUT_S)
+        slurm.wait_until(lambda: slurm.run("squeue", "--noheader") == "")
+        return numbers, sorted(node for job, node in job_nodes().items() if job not in earlier)
+
+    pytest.importorskip("numpy")
+    (tmp_path / "sweep.py").write_text(SEEDED)
+    numbers, nodes = numbers_and_nodes()
+    assert nodes == []
+    for name in ("cache", "begun-0", "begun-1"):
+        shutil.rmtree(tmp_path / name)
+    apart = {"nodes": 2, "queue": "both", "directives": ["--exclusive"]}
+    options = {"engines": "slurm", "launcher_options": apart, "hwm": 1}
+    monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", json.dumps(options))
+    assert numbers_and_nodes() == (numbers, ["localhost", "second"])
+    assert numbers_and_nodes() == (numbers, [])
+
+
 IMPATIENT = (
     "import parallelz.launch.batch.controller as b;"
     " b.OWNER_HEARTBEAT_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
