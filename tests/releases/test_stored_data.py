@@ -43,6 +43,17 @@ def test_profile_history_journal_and_pickled_results(release: Path, tmp_path: Pa
         assert_same_as_release(rc, release / "sqlite")
 
 
+def test_a_new_run_expects_no_engine_whose_loss_is_missing(
+    release: Path, tmp_path: Path
+) -> None:
+    path = restored_profile(release, tmp_path) / "parallelz.sqlite"
+    with contextlib.closing(sqlite3.connect(path)) as db, db:
+        assert db.execute("UPDATE engines SET cause = ''").rowcount
+    with contextlib.closing(SqliteStore(path)) as store:
+        store.begin_run(Run("today", "cluster"), 0.0)
+        assert store.restore().engines == []
+
+
 def test_migrated_tables_are_those_of_a_new_history(release: Path, tmp_path: Path) -> None:
     def tables(path: Path) -> list[tuple[str]]:
         SqliteStore(path).close()

@@ -84,13 +84,21 @@ class WitnessStore(DictStore):
         Whether something could not be written for that reason.
     locked_until_s
         Until then, the server commits the last transaction of a recorder that was killed.
+    late_engines
+        Those whose rows a recorder has changed after its controller's death, and so perhaps
+        after the next controller has read them.
     """
 
     def __init__(self, log: RecordLog) -> None:
         super().__init__()
         self.is_full = self.has_refused = False
         self.locked_until_s = 0.0
+        self.late_engines: set[SessionId] = set()
         self._log = log
+
+    def present_engines(self) -> set[SessionId]:
+        """Return the engines that the next controller would expect."""
+        return {engine.session_id for engine in self.engines()[0]}
 
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`."""

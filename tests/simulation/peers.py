@@ -359,7 +359,11 @@ class SimRecorder(SimProcess):
         batch, self._batch = self._batch, []
         told = [m for m, _ in batch if isinstance(m, StoreRecords | AskHistory)]
         frames = [frame for _, own in batch for frame in own]
-        return self._recorder.handle(told, self.timeline.now_s, frames)
+        before = self._store.present_engines() if self._is_orphan else set()
+        answers = self._recorder.handle(told, self.timeline.now_s, frames)
+        if self._is_orphan:
+            self._store.late_engines |= before ^ self._store.present_engines()
+        return answers
 
     def die(self, cause: str) -> None:
         """End now; what was applied stays in the store."""

@@ -425,9 +425,10 @@ class Simulation:
         """Yield each engine that is dead although the history expects it, or the reverse."""
         if self._was_store_lost or self.controllers.is_forgetful:
             return
-        present = {engine.session_id for engine in self._store.engines()[0]}
+        present = self._store.present_engines()
         for engine in self.engines:
-            if engine.is_alive != (engine.session_id in present):
+            is_wrong = engine.is_alive != (engine.session_id in present)
+            if is_wrong and engine.session_id not in self._store.late_engines:
                 state = "alive" if engine.is_alive else "dead"
                 yield f"{engine.name} is {state}, but not according to the history"
 

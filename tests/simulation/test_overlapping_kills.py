@@ -4,6 +4,7 @@ import logging
 
 import pytest
 
+from parallelz.store.record import EngineRecord
 from simulation.faults import Faults
 from simulation.simulation import HERE, Simulation
 from simulation.work import SimWork
@@ -174,6 +175,20 @@ def test_a_dead_engine_fails_no_later_task(cluster, has_returned):
     task_id = submit(cluster, SHORT)
     restart(cluster)
     assert (outcome(cluster, task_id), mistakes) == (("ok", 1), [])
+
+
+def test_a_loss_that_version_0_4_did_not_record_fails_no_new_task(cluster):
+    engine = start_engine(cluster, ALONE)
+    (info,), _ = cluster._store.engines()
+    engine.die("it was killed")
+    cluster.advance(20.0)
+    cluster._store.apply([EngineRecord(info, "", 0.0)])
+    assert [*cluster.misrecorded_engines()]
+    restart(cluster)
+    cluster.advance(2.0)
+    task_id = submit(cluster, SHORT)
+    assert cluster.controllers.scheduler.recovery.is_holding
+    assert outcome(cluster, task_id) == ("ok", 1)
 
 
 def test_a_late_result_is_acknowledged_if_its_client_has_returned(cluster):

@@ -12,6 +12,7 @@ import pytest
 from helpers_variants import extended
 from simulate import main
 
+from parallelz.controller.options import USUAL_LIMITS
 from parallelz.controller.tasks import Tasks
 from simulation.faults import Faults
 from simulation.simulation import PromiseBroken, Simulation
@@ -93,7 +94,7 @@ def test_no_engine_is_given_up_while_the_recorder_reads_what_there_was(seed_coun
         longest_s = max(longest_s, simulation.timeline.now_s)
         assert not simulation.controllers.watch.given_up
         simulation.close()
-    assert longest_s > 60.0
+    assert longest_s > faults.period_s + USUAL_LIMITS.away_grace_s
 
 
 def test_all_tasks_end_well_where_nothing_goes_wrong():

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_kills import check_recorded_engines
 from helpers_processes import children_of
 from helpers_variants import extended
 
@@ -110,6 +111,7 @@ def check_history(rc: Client, task_ids: list[str], failed: set[str]) -> None:
     assert sorted(str(record["msg_id"]) for record in records) == sorted(task_ids)
     lost = {str(record["msg_id"]) for record in records if record["status"] != "ok"}
     assert lost == failed
+    check_recorded_engines(rc)
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_kills import check_recorded_engines
 from helpers_processes import children_of
 from helpers_variants import extended
 
@@ -146,6 +147,7 @@ def test_nothing_hangs_is_wrong_or_runs_twice_whatever_dies(tmp_path: Path, seed
             assert count <= (1 + RETRIES if number in load.repeatable else 1), number
         ids = [task_id for result in load.results.values() for task_id in result.msg_ids]
         check_history(rc, ids)
+        check_recorded_engines(rc)
 
 
 def check_history(rc: Client, task_ids: list[str]) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_kills import check_recorded_engines
 from helpers_processes import words_of
 
 from parallelz import Client, Cluster, EngineError
@@ -65,4 +66,5 @@ def test_kill_costs_at_most_the_running_item(
     with cluster as client:
         client.hub_history()  # the recorder starts only when it is needed
         lost = {part: items_lost(cluster, client, part, tmp_path / part) for part in expected}
+        check_recorded_engines(client)
     assert lost == expected
