@@ -184,6 +184,16 @@ def test_a_purge_gives_room_back_even_from_parts_of_files(path, recorder):
     assert kept(recorder) == [0]
 
 
+def test_a_file_stays_until_the_name_of_its_successor_is_synced(path, recorder, monkeypatch):
+    run_tasks(recorder, range(4))
+    (old,), synced = files_of(path).values(), set()
+    monkeypatch.setattr(item_files, "sync_folder", lambda at: synced.update(at.iterdir()))
+    ask(recorder, "purge", task_ids=[tid(2), tid(3)])
+    (new,) = files_of(path).values()
+    assert new != old
+    assert {old, new} <= synced
+
+
 def test_a_purge_on_a_full_disk_loses_no_other_item(path, recorder, monkeypatch):
     def refuse(_):
         raise OSError("no space left")
