@@ -652,6 +652,7 @@ def users_frames(frames: Sequence[FrameSummary]) -> list[FrameSummary]:
     """Return the frames that belong neither to parallelz nor to IPython."""
     packages = (sys.modules.get(name) for name in (__package__, "IPython"))
     skipped = tuple(str(Path(p.__file__ or "").parent) + os.sep for p in packages if p)
+    skipped += (contextlib.__file__,)  # they lie between our own
     return [frame for frame in frames if not frame.filename.startswith(skipped)]
 
 

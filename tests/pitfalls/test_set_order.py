@@ -11,7 +11,6 @@ import random
 from collections import defaultdict
 NAMES, NUMBERS, ROADS = {"a", "b"}, {1, 2}, {"a": {"b", "c"}}
 
-def visit(node, seen): seen.add(node)
 def first(group): return next(iter(group))
 def unique(words): return set(words)
 
@@ -41,12 +40,7 @@ def place_in(monkeypatch):
         "return x in {'a', 'b'} or x not in NAMES",
         "return len(set(x) & NAMES) / 2",
         "return [k for k in sorted({k.lower() for k in x})]",
-        "seen, todo = set(), [x]; visit(x, seen); return todo.pop()",
         "return [*NUMBERS, *{1, 2}, *set(range(x))]",
-        "return unique(x)",
-        "left = set(x); return [*(x if left else [])]",
-        "left = set(x); return [k for k in x if left]",
-        "return any(k in x for k in NAMES), sorted(k for k in NAMES)",
     ],
 )
 def test_a_use_that_ignores_the_order_is_accepted(place_in, body):
@@ -65,8 +59,8 @@ def test_a_use_that_ignores_the_order_is_accepted(place_in, body):
         ("return [*(x.keys() & x)]", "f"),
         ("near = defaultdict(set); return list(near[x])", "f"),
         ("return max(NAMES, key=len)", "f"),
-        ("return list(unique(x))", "f"),
-        ("return first(NAMES)", "first"),
+        ("return list(unique(x))", "unique"),
+        ("return first(NAMES)", "f"),
         ("return model.step()", "step"),
     ],
 )

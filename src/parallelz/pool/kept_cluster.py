@@ -177,7 +177,7 @@ def _processes_of(own: OwnCluster) -> object:
 
 
 def _launchers_of(own: OwnCluster) -> list[LocalProcess]:
-    launchers = [own.cluster.controller, *own.cluster.engine_sets.values()]
+    launchers: list[object] = [own.cluster.controller, *own.cluster.engine_sets.values()]
     return [each for each in launchers if isinstance(each, LocalProcess)]
 
 

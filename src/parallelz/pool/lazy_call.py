@@ -163,7 +163,8 @@ def imap(
     ``close()``.
 
     This call captures the globals of `f`, so tasks do not see what the loop changes later. Each
-    item is captured when it is read.
+    item is captured when it is read. Workers that are forks hold the files and pipes that were
+    open at this call: to close one before the loop ends, pass ``context="spawn"``.
 
     Parameters
     ----------

@@ -69,6 +69,8 @@ class Placement:
     def _start(self, started: ExitStack) -> AbstractContextManager[Workers]:
         if self._block is not None:
             check_open_files(self._call.f, None)
+            # The program cannot undo what tasks did: its ``memo.clear()`` changes nothing here.
+            self._block.workers.connection.definitions.reset_written()
             return nullcontext(self._limited(self._block))
         own = started.enter_context(OwnCluster(self._options))
         if may_fork(own.cluster, self._call.context, is_expected=False):

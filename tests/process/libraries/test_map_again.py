@@ -5,6 +5,8 @@ import functools
 import json
 import multiprocessing
 import os
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -102,6 +104,28 @@ def test_maps_of_a_block_share_engines_and_survive_an_error():
         times = [each for pair in sorted(quiet_map(span, range(6), n=1)) for each in pair]
         assert times == sorted(times)
     assert not any(map(psutil.pid_exists, shared))
+
+
+RESET = """
+import parallelz
+
+def scaled(x):
+    global calls
+    calls += 1
+    return memo.setdefault(x, x * factor), large.setdefault(-x, x * factor), calls
+
+memo, large = {}, dict.fromkeys(range(100_000))
+with parallelz.using(n=1):
+    for factor in (1, 2, 2, 3):
+        memo.clear()
+        calls = 0
+        assert (got := parallelz.map(scaled, [5])) == [(5 * factor, 5 * factor, 1)], got
+"""
+
+
+def test_each_map_of_a_block_starts_from_the_globals_of_the_script():
+    done = subprocess.run([sys.executable, "-c", RESET], capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr.decode()
 
 
 def test_a_block_uses_a_running_cluster_and_leaves_it_as_it_was(tmp_path):

@@ -17,7 +17,7 @@ NUMBERS_SHOWN_MAX = 10
 
 NAMES_COUNT_MAX = 3
 
-RETURN_EXCEPTIONS_NOTE = "To keep the other results of a map, pass return_exceptions=True."
+RETURN_EXCEPTIONS_NOTE = "To let a map go on after an error, pass return_exceptions=True."
 
 
 def failure_rows(

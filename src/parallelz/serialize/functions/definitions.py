@@ -167,9 +167,13 @@ def observed(definition: Definition, expected: bytes) -> Definition:
     return _wrapped(definition, partial(_Observed, expected), definition.parts)
 
 
-def for_loop(definition: Definition) -> Definition:
-    """Return the definition of the same function; see `DefinedFunction.is_for_loop`."""
-    return _wrapped(definition, _ForLoop, definition.parts)
+def for_loop(definition: Definition, assigned: Collection[str], map_id: str) -> Definition:
+    """Return the definition of the same function; see `DefinedFunction.is_for_loop`.
+
+    The globals in `assigned` get the program's values again, once for each `map_id`.
+    """
+    wrap = partial(_ForLoop, sorted(assigned), map_id if assigned else "")
+    return _wrapped(definition, wrap, definition.parts)
 
 
 def with_modules(
@@ -206,6 +210,8 @@ class _Observed(NamedTuple):
 class _ForLoop(NamedTuple):
     """A pickled function of `parallelz.map`."""
 
+    assigned: Sequence[str]
+    map_id: str  # only changes the digest, so that engines load it again
     data: bytes
     buffers: Sequence[memoryview]
 
@@ -406,6 +412,7 @@ class DefinedFunction:
             self.expected = loaded.expected
         elif type(loaded) is _ForLoop:
             self.is_for_loop = True
+            self._injected_globals.unassign(loaded.assigned)
         else:
             return None
         return Payload(loaded.data, loaded.buffers)

@@ -273,14 +273,13 @@ class _ModuleTracker:
         if known is None or known.spec is not spec:
             source = source_of(spec)
             if source is not None and source.text != patched and has_changed(spec):
-                warn_user(
-                    f"{spec.origin} has changed since this program imported it, and engines use"
-                    f" the new file. To use it here, too, call importlib.reload({name})",
-                    CorrectnessWarning,
-                )
+                _warn_of_new_file(name, spec)
             return None if source is None else _Known(spec, source, patched)
-        if patched is None or known.patched in (None, patched):
+        if patched in (None, known.patched or known.source.text):
             return known._replace(patched=patched)
+        assert patched is not None
+        if known.patched is None:  # the edit may be older than autoreload, which then misses it
+            _warn_of_new_file(name, spec)
         return _Known(spec, source_with(spec, patched), patched)
 
 
@@ -306,6 +305,14 @@ def _own_specs() -> Iterator[tuple[str, ModuleSpec]]:
             and name not in MAIN_MODULES
         ):
             yield name, spec
+
+
+def _warn_of_new_file(name: str, spec: ModuleSpec) -> None:
+    warn_user(
+        f"{spec.origin} has changed since this program imported it, and engines use the new"
+        f" file. To use it here, too, call importlib.reload({name})",
+        CorrectnessWarning,
+    )
 
 
 def _patched_text(name: str) -> str | None:

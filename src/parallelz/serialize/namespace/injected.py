@@ -144,6 +144,11 @@ class InjectedGlobals:
             self._owned.pop(name, None)
             self._shadowed.pop(name, None)
 
+    def unassign(self, names: Iterable[str]) -> None:
+        """Let functions replace these names again, if they were injected and then assigned."""
+        for name in self._injected.keys() & names & self.namespace.keys():
+            self._injected[name] = self.namespace[name]
+
     def binding(self, name: str) -> Binding:
         """Return the present binding of a name."""
         value, owned = self.namespace.get(name, MISSING), self._owned.get(name)

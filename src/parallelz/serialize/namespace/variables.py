@@ -130,6 +130,14 @@ class SentVariables:
         self._large.put(id(value), (number, earlier))
         return number
 
+    def reset_written(self) -> None:
+        """Make engines get fresh copies of the values that tasks may have changed."""
+        for key in [key for key, sent in self._sent.items() if sent.writers]:
+            del self._sent[key]
+        for key in [key for key, (_, writers) in self._large.items() if writers]:
+            self.reset_count += 1
+            self._large.put(key, (self.reset_count, {}))
+
     def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
         """Return these values as they were sent, and those that they overlap, by their ids."""
         others = dict(self._sent) if values else {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import warnings
 from pathlib import Path
@@ -13,7 +14,7 @@ from parallelz.errors import PACKAGE_DIR
 from parallelz.system.output import footer
 from parallelz.warning_categories import ParallelzWarning
 
-_OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent))
+_OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent), contextlib.__file__)
 
 
 def warn_user(text: str, category: type[ParallelzWarning] = ParallelzWarning) -> None:

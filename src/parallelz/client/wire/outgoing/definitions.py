@@ -28,6 +28,8 @@ from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinition
 from parallelz.protocol.messages import DefineFunction, TaskOptions
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
+from parallelz.serialize.by_value.walk import walk
+from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.cache import DefinitionCache, large_globals_of, name_of
 from parallelz.serialize.functions.definitions import Definition, for_loop, with_classes
@@ -63,6 +65,13 @@ def defining_for_loop() -> Iterator[None]:
         yield
     finally:
         _is_for_loop.reset(token)
+
+
+def _assigned_by(function: object) -> set[str]:
+    """Return the globals that a callable, or the code that is sent with it, may assign."""
+    code = walk(function, lambda data: [type(data)])
+    functions = (each for each in code if type(each) is FunctionType)
+    return {name for each in functions for name in facts_of(each.__code__).bound}
 
 
 class Fixed(NamedTuple):
@@ -153,6 +162,7 @@ class Definitions:
         self.versions = PackageVersions()
         self.heritage: Heritage | None = None
         self._owner = owner
+        self._reset_count = 0
         self._cache = DefinitionCache(self.values.of_global, owner)
         self.variables = self._cache.variables
         # Reentrant, because pickling runs the user's code, which may submit tasks.
@@ -172,13 +182,20 @@ class Definitions:
         self._with_classes = LRU(DEFINITIONS_MAX)
         self.anew(())
 
+    def reset_written(self) -> None:
+        """Let the next map start from the script's globals, whatever tasks did to them."""
+        with self._cache_lock:
+            self._reset_count += 1
+            self.variables.reset_written()
+
     def of(self, function: Function) -> Definition:
         """Return the definition of a function in its current state, with the initializers."""
         if isinstance(function, Fixed):
             return function.definition
         definition = self.plain(function)
         if _is_for_loop.get():
-            definition = for_loop(definition)
+            assigned = _assigned_by(function) if self._reset_count else ()
+            definition = for_loop(definition, assigned, f"{self._owner}/{self._reset_count}")
         return self.initializers.wrap(definition) if self.initializers.entries else definition
 
     def plain(self, function: UserFunction | Definition) -> Definition:
