@@ -46,6 +46,10 @@ UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
 MAPS = (parallelz.map, parallelz.imap, parallelz.using)
 
 
+def _is_listed(env: BuildEnvironment, target: str) -> bool:
+    return any(name.endswith(f".{target}") for name in env.domains.python_domain.objects)
+
+
 def resolve_reference(
     app: Sphinx, env: BuildEnvironment, node: pending_xref, text: nodes.TextElement
 ) -> nodes.Element | None:
@@ -56,6 +60,9 @@ def resolve_reference(
     first, _, last = target.rpartition(".")
     if target.partition(".")[0] in ELSEWHERE or last in UNLINKED:
         return text
+    for base in getattr(getattr(parallelz, first, None), "__mro__", ()):
+        if last in vars(base) and not _is_listed(env, target):  # it is listed under its base
+            target = f"{base.__name__}.{last}"
     found = [
         (name, entry)
         for name, entry in env.domains.python_domain.objects.items()
