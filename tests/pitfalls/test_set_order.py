@@ -38,6 +38,7 @@ def place_in(monkeypatch):
     "body",
     [
         "return x in {'a', 'b'} or x not in NAMES",
+        "seen = set(); seen.add(x); return [k for k in sorted(seen)]",
         "return len(set(x) & NAMES) / 2",
         "return [k for k in sorted({k.lower() for k in x})]",
         "return [*NUMBERS, *{1, 2}, *set(range(x))]",

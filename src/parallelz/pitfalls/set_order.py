@@ -1,7 +1,7 @@
 """Warns if seeded code may depend on the order of a set, which differs in each run of a script.
 
 Forks keep the script's random hash seed, whereas other engines get a fixed one. Each set that
-the code builds or receives counts, unless it is only searched, counted or sorted on the spot.
+the code builds or receives counts, unless its function only fills, searches, counts or sorts it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _ITEMS_MAX = 20  # that are read from one container
 _OBJECTS_MAX = 2000
 
 _MAKERS = frozenset(["set", "frozenset"])
-_ORDERLESS = frozenset(["len", "sorted", "isin"])
+_ORDERLESS = frozenset(["len", "sorted", "isin", "add", "discard", "remove"])
 
 
 def are_hashes_random() -> bool:
@@ -61,7 +61,7 @@ def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()
         if not trees and _MAKERS.intersection(facts_of(code).global_names):
             return code.co_name  # without the source, any use may count
         for tree in trees:
-            for node in _sets_in(tree, reached.names_of_sets):
+            for node in _sets_in(tree, {*reached.names_of_sets}):
                 return f"{code.co_name} (line {node.lineno})"
     return ""
 
@@ -129,9 +129,14 @@ def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
     """Yield the sets in some code, apart from those that it only searches, counts or sorts."""
     if isinstance(node, ast.expr) and _is_set(node, names):
         yield node
-    has_no_order = isinstance(node, ast.Compare) or (
-        isinstance(node, ast.Call) and _name_of(node.func) in _ORDERLESS
-    )
+    match node:
+        case ast.Assign([ast.Name(name)], value) if _is_set(value, names):
+            names.add(name)  # its uses decide
+            has_no_order = True
+        case ast.Call(used) | (ast.Attribute() as used):
+            has_no_order = _name_of(used) in _ORDERLESS
+        case _:
+            has_no_order = isinstance(node, ast.Compare)
     for child in ast.iter_child_nodes(node):
         if not (has_no_order and _is_set(child, names)):
             yield from _sets_in(child, names)

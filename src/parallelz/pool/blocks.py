@@ -52,9 +52,9 @@ def using(
                 scores = parallelz.map(score, population)
 
     These engines are no forks of the program. Each map starts from the present globals of your
-    script, but what tasks leave in modules or in a `functools.cache` stays. The `n` of a map
-    limits how many of its tasks run at once, and an error cancels only these tasks. A map with
-    `cluster_options` starts its own workers.
+    script, but what tasks leave in modules stays. The `n` of a map limits how many of its tasks
+    run at once, and an error cancels only these tasks. A map with `cluster_options` starts its
+    own workers.
 
     Blocks nest, and belong to their context, as `contextvars` do: a new thread is outside.
 

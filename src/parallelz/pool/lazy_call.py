@@ -203,6 +203,8 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
     lengths = [length for length in map(length_of, call.sequences) if length is not None]
     count = min(lengths, default=None)
     if count == 0:
+        if call.strict:
+            next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
     with Placement(call, count).workers() as workers, ExitStack() as shown:
         with defining_for_loop():

@@ -13,6 +13,7 @@ from parallelz.client.client import Client
 from parallelz.client.wire.closing import at_fatal_signal
 from parallelz.cluster import Cluster
 from parallelz.cluster.for_pools import configure_workers
+from parallelz.cluster.scaling.waiting import WAIT_LONGER
 from parallelz.errors import ClusterError
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning
@@ -74,15 +75,18 @@ class OwnCluster:
         self.size = sum(each.n for each in self.cluster.engine_sets.values())
 
     @contextmanager
-    def connected(self) -> Iterator[Client]:
-        """Yield a new client once the engines are ready; of those in jobs, the first one."""
+    def connected(self, end: str = "the pool has ended") -> Iterator[Client]:
+        """Yield a new client once the engines are ready; of those in jobs, the first one.
+
+        Calls after the block raise an error with the text `end`.
+        """
         client = self.cluster.connect_client_sync()
         try:
             if self.size:
                 self._wait_for_engines(client)
             yield client
         finally:
-            client.connection.close("the pool has ended", ends_cluster=True)
+            client.connection.close(end, ends_cluster=True)
 
     def _wait_for_engines(self, client: Client) -> None:
         sets = self.cluster.engine_sets.values()
@@ -97,8 +101,9 @@ class OwnCluster:
                     raise
                 if not has_told:
                     has_told = True
+                    why = str(error).removesuffix(WAIT_LONGER).rstrip()
                     warn_user(
-                        f"the pool keeps waiting for its first worker: {error}", ClusterWarning
+                        f"the pool keeps waiting for its first worker: {why}", ClusterWarning
                     )
             else:
                 return

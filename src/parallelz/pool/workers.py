@@ -69,7 +69,7 @@ def serving(
 
     This takes over `started`, and closes it in a thread, which Ctrl-C cannot interrupt.
     """
-    client = started.enter_context(own.connected())
+    client = started.enter_context(own.connected("the map or its `using` block has ended"))
     started.callback(before_close, client)
     connection = client.connection
     connection.definitions.heritage = heritage
