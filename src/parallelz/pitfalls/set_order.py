@@ -1,7 +1,7 @@
 """Warns if seeded code may depend on the order of a set, which differs in each run of a script.
 
 Forks keep the script's random hash seed, whereas other engines get a fixed one. Each set that
-the code builds or receives counts, unless its function only fills, searches, counts or sorts it.
+the code builds or receives counts, unless it is only filled, searched, counted or sorted.
 """
 
 from __future__ import annotations
