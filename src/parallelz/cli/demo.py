@@ -42,6 +42,7 @@ from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.cluster import Cluster
 from parallelz.errors import EngineError, ParallelzError
+from parallelz.settings import MAP_OPTIONS_VARIABLE
 from parallelz.system.processes.own_process import quoted_for_user
 
 OUTPUT_DIR = "parallelz-demo"
@@ -59,7 +60,7 @@ class DemoError(ParallelzError):
 def demo(args: argparse.Namespace) -> int:
     """Run the demo; return the exit status."""
     common.end_on_signals()
-    os.environ.pop("PARALLELZ_MAP_OPTIONS", None)  # a demo must not submit jobs
+    os.environ.pop(MAP_OPTIONS_VARIABLE, None)  # a demo must not submit jobs
     try:
         check_needed()
         output_dir = Path(args.output or OUTPUT_DIR)

@@ -21,7 +21,7 @@ from parallelz.pool.cluster_pool import finish_workers
 from parallelz.pool.own_cluster import OwnCluster
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
-from parallelz.serialize.functions.whole_script import for_map
+from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.payload import PLAIN
 from parallelz.system.unsharing.files import OpenFiles
 
@@ -48,8 +48,9 @@ class Workers(NamedTuple):
 
     def function_for(self, f: Callable[..., object]) -> Callable[..., object]:
         """Return the function with the parts of the script that it may look up."""
-        heritage = self.connection.definitions.heritage
-        sent: Callable[..., object] = for_map(f, heritage, is_cached=bool(self.view.cache))
+        if self.view.cache:
+            return f  # the cache adds those that its keys cover; see `CallKeys.shipped`
+        sent: Callable[..., object] = with_script(f, self.connection.definitions.heritage)
         return sent
 
     def cancel(self, tasks: Iterable[TaskRef]) -> None:

@@ -8,8 +8,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from numpy.random import MT19937, RandomState
 
 from parallelz.client.cache import reading_notice
+from parallelz.serialize.fingerprints import found_by_name
 from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.fingerprints.uses import Surroundings
 from parallelz.serialize.functions.quoted_names import QuotedNames
@@ -87,6 +89,28 @@ def test_variables_behind_a_chosen_function_count(bench, call):
     assert key_of(source) == before
     bench.config.SHIFT = 1
     assert key_of(source) != before
+
+
+def test_the_state_of_a_modules_generator_counts_unless_the_system_has_seeded_it(bench):
+    def key(generator, *seed):
+        if seed:
+            generator.seed(*seed)
+        bench.config.SHIFT = generator
+        return key_of("from unnamed_bench import f1 as f")
+
+    assert key(RandomState(), None) == key(RandomState(), None)
+    keys = [key(RandomState(), seed) for seed in (None, 1, 2, [1], [2])]
+    keys += (key(RandomState(MT19937(seed))) for seed in (1, 2, 2**127, 2**127 + 1))
+    assert len({*keys}) == len(keys)
+
+
+def test_nested_data_counts_for_a_module_that_is_loaded_by_name(bench, monkeypatch):
+    def states(shift):
+        bench.config.SHIFT = {"a": [shift]}
+        return found_by_name.states_of_modules()["a variable of unnamed_bench.config"]
+
+    monkeypatch.setattr(found_by_name, "script_texts", lambda: ["config.SHIFT = ..."])
+    assert states(1) == states(1) != states(2)
 
 
 @pytest.mark.usefixtures("bench")

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import sys
 from itertools import chain
+from types import FunctionType, ModuleType
 
 from parallelz.ids import digest_of
-from parallelz.serialize.fingerprints.values import PLAIN_TYPES, plain_bytes
+from parallelz.serialize.fingerprints.agreement import digest_of_part
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.script import script_texts
 
@@ -20,9 +21,11 @@ OF_SCRIPT, SOURCE_OF, VARIABLES_OF = "your script's ", "the module ", "a variabl
 ENTRY_POINT = OF_SCRIPT + "code"
 """The label for an import of the script, which does not show what is taken from it."""
 
+_CODE = (FunctionType, type, ModuleType)
+
 
 def states_of_modules() -> dict[str, bytes]:
-    """Return digests of the user's modules, and of the plain values that the script may set."""
+    """Return digests of the user's modules, and of the data that the script may set."""
     sources = user_modules.current().sources
     words = {*chain(*map(user_modules.words_in, script_texts()))} if sources else set()
     states: dict[str, bytes] = {}
@@ -30,13 +33,7 @@ def states_of_modules() -> dict[str, bytes]:
         states[SOURCE_OF + name] = source.digest
         names = getattr(sys.modules.get(name), "__dict__", {})
         named = (word for word in sorted(words & names.keys()) if not word.startswith("__"))
-        if values := {word: names[word] for word in named if _is_plain(names[word])}:
-            states[VARIABLES_OF + name] = digest_of([plain_bytes(values)])
+        data = (word for word in named if not issubclass(type(names[word]), _CODE))
+        if digests := [digest_of_part(word, (word, names[word])) or b"" for word in data]:
+            states[VARIABLES_OF + name] = digest_of(digests)
     return states
-
-
-def _is_plain(value: object) -> bool:
-    if type(value) is dict:
-        value = [*value, *value.values()]
-    items = value if type(value) is list or type(value) is tuple else [value]
-    return PLAIN_TYPES.issuperset(map(type, items))

@@ -136,7 +136,8 @@ class ValueHasher:
         label
             Names the value in messages, and in the digests of values that share a part of it.
         is_lenient
-            Whether only the type counts of objects that cannot be pickled.
+            Whether only the type counts of objects that cannot be pickled, and of a generator
+            that is known to have no seed.
 
         Raises
         ------
@@ -239,6 +240,9 @@ class ValueHasher:
             self._mark(kind.__name__)
             self._add_memory(pickle.PickleBuffer(value).raw())
             return
+        if self._is_lenient and _is_seeded_by_system(value):
+            self._add(kind)  # its state in one run is as good as that in another
+            return
         self._check(value)
         try:
             parts = self._parts_of(value)
@@ -325,6 +329,19 @@ class StepHasher(ValueHasher):
                 self._write(mark_of_pair + plain_bytes(step))
             else:
                 self._add(step)
+
+
+def _is_seeded_by_system(value: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether this is a `RandomState` that has drawn nothing since ``seed(None)``.
+
+    Other unseeded generators cannot be told from those with a long seed.
+    """
+    if type(value) is not imported_class("numpy.random", "RandomState"):
+        return False
+    bits = value._bit_generator
+    state = bits.state["state"]
+    # A given seed leaves the position 624 or a seed sequence, and drawing changes the key.
+    return bits._seed_seq is None and state.get("pos") == 623 and state["key"][0] == 1 << 31
 
 
 def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a function of numba

@@ -65,14 +65,6 @@ def naming(names: Iterable[str], namespace: dict[str, Any]) -> FunctionType:
     return FunctionType(_naming(tuple(names)), namespace)
 
 
-def for_map(function: Any, heritage: Heritage | None, *, is_cached: bool) -> Any:  # noqa: ANN401
-    """Return what `parallelz.map` sends for a function.
-
-    The cache itself adds the parts of the script that its keys cover; see `CallKeys.shipped`.
-    """
-    return function if is_cached else with_script(function, heritage)
-
-
 _OF_PYTHON = re.compile(r"__\w+__|_+|_i+|_i?\d+|_[iod]h|In|Out|exit|quit|get_ipython")
 
 
@@ -82,7 +74,10 @@ def _needs_of(function: object) -> _Needs | None:
     facts = [facts_of(each.__code__) for each in own]
     words = {word for each in facts for word in each.words}
     imported = {name for each in facts for name in each.imports}
-    quoted = QuotedNames(words, imported.union(sys.modules))
+    packages = imported.union(sys.modules)
+    if "evaluate" not in words:
+        packages.discard("numexpr")  # pandas loads it, and each path looks like a division
+    quoted = QuotedNames(words, packages)
     texts = quoted.candidates(text for each in own for text in strings_of(each))
     needs = (
         any({"globals", "eval", "exec"}.intersection(each.global_names) for each in facts),
