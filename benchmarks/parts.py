@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 
+import parallelz
 from benchmarks.__main__ import RESULTS_DIR
 from benchmarks.machine import describe_machine
 
@@ -39,9 +40,13 @@ def measure_parts(
 
 
 def save(name: str, begun: datetime, figures: Mapping[str, object]) -> None:
-    """Write figures to results/, with the date and the machine, and print the path."""
+    """Write figures to results/, with date, version and machine, and print the path."""
     RESULTS_DIR.mkdir(exist_ok=True)
     path = RESULTS_DIR / f"{name}.json"
-    entry = {"date": begun.isoformat(timespec="seconds"), "machine": describe_machine()}
+    entry = {
+        "date": begun.isoformat(timespec="seconds"),
+        "version": parallelz.__version__,
+        "machine": describe_machine(),
+    }
     path.write_text(json.dumps({**entry, "figures": figures}, indent=1) + "\n")
     print(path)

@@ -239,7 +239,6 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     job_times_s: tuple[float, float] = (0.0, 0.0)  # its end and span; the supervisor sets them
     pauses_with_parent: bool = False  # for the workers of a `Pool`
     keeps_streams: bool = False  # these write to the standard output and error of the program
-    is_kept: bool = False  # engines are replaced after each `parallelz.map`
     preload: Annotated[
         tuple[str, ...] | bool,
         Option(
@@ -255,6 +254,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     ] = ()
     libraries: tuple[str, ...] = ()  # of the starting program; see `preloading.choice`
     libraries_wait_s: float = 0.0  # if their import takes longer, engines start without them
+    is_kept: bool = False  # engines are replaced after each `parallelz.map`
 
     @property
     def named_modules(self) -> tuple[str, ...]:

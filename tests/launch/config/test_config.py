@@ -332,9 +332,9 @@ def test_each_option_is_explained(command: Command) -> None:
             "job_times_s",
             "pauses_with_parent",
             "keeps_streams",
-            "is_kept",
             "libraries",
             "libraries_wait_s",
+            "is_kept",
         } <= set(options_of(struct))
         for field in options_of(struct).values():
             assert len(field.option.text) > 5, f"{name}.{field.name}"

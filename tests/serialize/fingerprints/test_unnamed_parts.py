@@ -10,7 +10,9 @@ from types import SimpleNamespace
 import pytest
 from numpy.random import MT19937, RandomState
 
+from parallelz import CannotCache
 from parallelz.client.cache import reading_notice
+from parallelz.engine.isolation.loaded_code import check_data
 from parallelz.serialize.fingerprints import found_by_name
 from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.fingerprints.uses import Surroundings
@@ -107,10 +109,20 @@ def test_the_state_of_a_modules_generator_counts_unless_the_system_has_seeded_it
 def test_nested_data_counts_for_a_module_that_is_loaded_by_name(bench, monkeypatch):
     def states(shift):
         bench.config.SHIFT = {"a": [shift]}
-        return found_by_name.states_of_modules()["a variable of unnamed_bench.config"]
+        return found_by_name.settable_data()
 
     monkeypatch.setattr(found_by_name, "script_texts", lambda: ["config.SHIFT = ..."])
     assert states(1) == states(1) != states(2)
+    expected = SimpleNamespace(settable_data=states(1).items(), roots=[])
+    check_data(expected, ["unnamed_bench.config"])
+    states(2)  # as on an engine that has imported the module itself
+    with pytest.raises(CannotCache, match="SHIFT has another value"):
+        check_data(expected, ["unnamed_bench.config"])
+
+
+def test_a_function_that_the_script_takes_from_itself_counts():
+    source = "import sys\ndef a(): return {}\ndef f(n): getattr(sys.modules[__name__], n)()"
+    assert key_of(source.format(1)) == key_of(source.format(1)) != key_of(source.format(2))
 
 
 @pytest.mark.usefixtures("bench")

@@ -11,11 +11,13 @@ import tokenize
 from collections.abc import Collection, Iterable, Mapping
 
 from parallelz.errors import CannotCache
+from parallelz.serialize.fingerprints.agreement import Expected
 from parallelz.serialize.fingerprints.found_by_name import (
     ENTRY_POINT,
     OF_SCRIPT,
     SOURCE_OF,
     VARIABLES_OF,
+    digests_in,
 )
 from parallelz.serialize.fingerprints.uses import CODE, CONTENT, State, Surroundings, Use
 from parallelz.serialize.modules.files import IMPORT_ANY_NAME, imports_in, is_own_file
@@ -88,6 +90,18 @@ def uses_behind(
         else:
             uses[CODE, SOURCE_OF + name] = (source.digest, b"")
     return uses
+
+
+def check_data(expected: Expected, modules: Collection[str]) -> None:
+    """Raise CannotCache if the script has set data in these modules that this engine lacks."""
+    for module, digests in expected.settable_data:
+        here = digests_in(module, digests.keys()) if module in modules else digests
+        for name, digest in digests.items():
+            if here.get(name) != digest and (module, name) not in expected.roots:
+                raise CannotCache(
+                    f"{module}.{name} has another value on an engine than in your program, so"
+                    " the results may be wrong. Pass it as an argument"
+                )
 
 
 def with_imports(modules: Iterable[str]) -> dict[str, str]:

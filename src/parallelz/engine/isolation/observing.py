@@ -20,6 +20,7 @@ from typing import Any
 from parallelz.engine.isolation.file_events import READ_AT_IMPORT, Files, noted_in
 from parallelz.engine.isolation.loaded_code import (
     Loaded,
+    check_data,
     own_file_of,
     own_modules,
     uses_behind,
@@ -234,6 +235,7 @@ class Observer:
             self._code_counts = counts
             modules = with_imports(module for module, _ in loaded)
             try:
+                check_data(expected, modules)
                 self._code_uses = uses_behind(loaded, modules, expected.modules, files.here)
             except CannotCache as error:
                 self._objection = str(error)

@@ -53,6 +53,7 @@ class Expected(NamedTuple):
     reads_environment: bool
     versions: tuple[tuple[str, str], ...] = ()  # of the engines' packages, as in the keys
     hides_imports: bool = False  # whether it may get a loaded module without any event
+    settable_data: tuple[tuple[str, dict[str, bytes]], ...] = ()  # see `found_by_name`
 
 
 FolderReport = tuple[dict[str, State], dict[str, State]]

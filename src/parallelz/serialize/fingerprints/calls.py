@@ -35,6 +35,7 @@ from parallelz.serialize.fingerprints.environment import state_of_file
 from parallelz.serialize.fingerprints.found_by_name import (
     ENTRY_POINT,
     OF_SCRIPT,
+    settable_data,
     states_of_modules,
 )
 from parallelz.serialize.fingerprints.functions import READ_ENVIRONMENT, Fingerprint
@@ -148,7 +149,8 @@ class CallKeys:
         self._quoted_digests: dict[tuple[object, ...], bytes] = {}
         self._shipped_names: set[str] = set()
         self._shipped_classes: dict[int, type] = {}
-        self.code_states = states_of_modules()
+        self._settable_data = settable_data()
+        self.code_states = states_of_modules(self._settable_data)
         self._note_script(found, self.digest)
         if _may_unpickle(found):
             self._note_classes()
@@ -217,6 +219,7 @@ class CallKeys:
             self.reads_environment,
             (*self.versions.expected.items(),),
             hides_imports=bool(_HIDE_IMPORTS & found.words),
+            settable_data=(*self._settable_data.items(),),
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:

@@ -7,6 +7,7 @@ and the notes of a result have the digests that these labels had when the call w
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping, Set
 from itertools import chain
 from types import FunctionType, ModuleType
 
@@ -24,16 +25,27 @@ ENTRY_POINT = OF_SCRIPT + "code"
 _CODE = (FunctionType, type, ModuleType)
 
 
-def states_of_modules() -> dict[str, bytes]:
-    """Return digests of the user's modules, and of the data that the script may set."""
+def settable_data() -> dict[str, dict[str, bytes]]:
+    """Return digests of the data that the script may have set, by module and name."""
     sources = user_modules.current().sources
     words = {*chain(*map(user_modules.words_in, script_texts()))} if sources else set()
-    states: dict[str, bytes] = {}
-    for name, source in sources.items():
-        states[SOURCE_OF + name] = source.digest
-        names = getattr(sys.modules.get(name), "__dict__", {})
-        named = (word for word in sorted(words & names.keys()) if not word.startswith("__"))
-        data = (word for word in named if not issubclass(type(names[word]), _CODE))
-        if digests := [digest_of_part(word, (word, names[word])) or b"" for word in data]:
-            states[VARIABLES_OF + name] = digest_of(digests)
-    return states
+    return {name: digests for name in sources if (digests := digests_in(name, words))}
+
+
+def digests_in(module: str, words: Set[str]) -> dict[str, bytes]:
+    """Return digests of those variables of a module that have these names, and are no code."""
+    names = getattr(sys.modules.get(module), "__dict__", {})
+    return {
+        word: digest_of_part(word, (word, names[word])) or b""
+        for word in sorted(words & names.keys())
+        if not (word.startswith("__") or issubclass(type(names[word]), _CODE))
+    }
+
+
+def states_of_modules(data: Mapping[str, Mapping[str, bytes]]) -> dict[str, bytes]:
+    """Return digests of the user's modules, and of their `settable_data`."""
+    sources = user_modules.current().sources
+    return {
+        **{SOURCE_OF + name: source.digest for name, source in sources.items()},
+        **{VARIABLES_OF + name: digest_of([*each.values()]) for name, each in data.items()},
+    }

@@ -279,6 +279,7 @@ class Fingerprint:
             size = len(self.parts), len(self.words)
             self._add_quoted()
             self._add_subclasses()
+            self._add_code_of_script()
             if chosen := self._code_to_choose_from(root):
                 self._add_chosen(chosen)
             if size == (len(self.parts), len(self.words)):
@@ -303,6 +304,22 @@ class Fingerprint:
                 self._add_variable(
                     names, name, None if home in MAIN_HOMES else sys.modules.get(home)
                 )
+
+    def _add_code_of_script(self) -> None:
+        """Add the code that ``getattr(sys.modules[__name__], name)`` may find in the script."""
+        for function in self.functions:
+            facts, names = facts_of(function.__code__), function.__globals__
+            names_itself = "__name__" in facts.global_names or "__main__" in facts.texts
+            if not (names_itself and {"getattr", "modules"} <= facts.words):
+                continue
+            for name in sorted(names) if names.get("__name__") in MAIN_HOMES else ():
+                value = names[name]
+                if (
+                    issubclass(type(value), FunctionType | type)
+                    and value.__module__ in MAIN_HOMES
+                ):
+                    self.quoted_names.add(name)
+                    self._add_variable(names, name, None)
 
     def _add_subclasses(self) -> None:
         if "__subclasses__" not in self.words:

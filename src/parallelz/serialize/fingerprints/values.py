@@ -336,7 +336,8 @@ def _is_seeded_by_system(value: Any) -> bool:  # noqa: ANN401 - any object
 
     Other unseeded generators cannot be told from those with a long seed.
     """
-    if type(value) is not imported_class("numpy.random", "RandomState"):
+    kind = type(value)
+    if kind is not imported_class("numpy.random", "RandomState"):
         return False
     bits = value._bit_generator
     state = bits.state["state"]

@@ -26,10 +26,19 @@ def outputs_among(files: Iterable[OpenDescriptor]) -> list[OpenDescriptor]:
         for each in files
         if each.is_writable and not each.always_appends
         if each.status.st_nlink and not each.path.startswith("/dev/shm/")
-        if not _is_database(each)
+        if not (_is_database(each) or _is_log_of_parent(each))
     ]
     mapped = Path("/proc/self/maps").read_bytes() if found else b""
     return [each for each in found if b" %d " % each.status.st_ino not in mapped]
+
+
+def _is_log_of_parent(file: OpenDescriptor) -> bool:
+    """Return whether the parent process prints to a file, as that of pytest's workers does."""
+    for fd in (1, 2):
+        with contextlib.suppress(OSError):
+            if os.path.samestat(file.status, os.stat(f"/proc/{os.getppid()}/fd/{fd}")):
+                return True
+    return False
 
 
 def _is_database(file: OpenDescriptor) -> bool:
