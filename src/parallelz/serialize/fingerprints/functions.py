@@ -309,7 +309,7 @@ class Fingerprint:
         """Add the code that ``getattr(sys.modules[__name__], name)`` may find in the script."""
         for function in self.functions:
             facts, names = facts_of(function.__code__), function.__globals__
-            names_itself = "__name__" in facts.global_names or "__main__" in facts.texts
+            names_itself = "__name__" in function.__code__.co_names or "__main__" in facts.texts
             if not (names_itself and {"getattr", "modules"} <= facts.words):
                 continue
             for name in sorted(names) if names.get("__name__") in MAIN_HOMES else ():
