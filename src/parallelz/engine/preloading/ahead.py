@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import sys
 
@@ -16,6 +17,7 @@ from parallelz.system.memory.gc_pause import collection_paused
 
 def import_ahead(options: EngineOptions) -> None:
     """Import the common libraries of the program, unless this engine has inherited them."""
+    importlib.import_module("multiprocessing")  # for `name_worker`
     _, libraries = shared_modules(options)
     if not libraries or not sys.modules.keys().isdisjoint(libraries):
         return

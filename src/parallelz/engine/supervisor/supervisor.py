@@ -401,6 +401,10 @@ class Supervisor:
             self._ack_by_s = time.monotonic() + TELL_TIMEOUT_S
         if self._stop_reason or self._is_draining:
             self._gone.add(child.session_id)
+        elif child.is_restarted and self._plan.options.is_kept:
+            # Later, because a map waits for the ends of the other engines.
+            start_s = time.monotonic() + PAUSE_MIN_S
+            self._successors.append(_Successor(start_s, Backoff(PAUSE_MIN_S), child.slot))
         elif child.is_restarted:
             self._replace(link, child.slot)
         elif self._has_successor(child, code):
