@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
-from traceback import walk_stack
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -43,6 +42,7 @@ from parallelz.options.option import changed
 from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.system.calls import fill_standard_streams
 from parallelz.system.output import streams
+from parallelz.system.processes.forks import own_frames
 from parallelz.system.processes.process_groups import IS_POSIX
 from parallelz.system.python.lending import is_on_engine
 
@@ -526,7 +526,7 @@ class LocalControl:
 
 def refuse_in_imports() -> None:
     """Raise RuntimeError if this is an engine that is importing a module of the user."""
-    for frame, _ in walk_stack(sys._getframe()) if is_on_engine() else ():
+    for frame in own_frames(sys._getframe()) if is_on_engine() else ():
         module = frame.f_globals.get("__name__") or "__main__"
         if frame.f_code.co_name == "<module>" and module != "__main__" and frame.f_back:
             raise RuntimeError(

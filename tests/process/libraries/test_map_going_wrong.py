@@ -131,3 +131,21 @@ def test_habits_of_other_libraries(capsys):
         parallelz.map(sum, [], progress="fits")
     assert parallelz.map(abs, [-1], n=-2, label="warming up") == [1]
     assert "warming up: 100%" in capsys.readouterr().err
+
+
+NESTED = """
+import parallelz
+
+def total(count):
+    return sum(parallelz.map(abs, range(count), n=1, progress=False))
+
+print(parallelz.map(total, [4], n=1, progress=False))
+"""
+
+
+@pytest.mark.linux(reason="the worker is a fork")
+def test_a_fork_does_not_take_an_import_of_the_program_for_its_own(tmp_path):
+    (tmp_path / "analysis.py").write_text(NESTED)
+    command = [sys.executable, "-c", "import analysis"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.stdout == "[6]\n", done.stderr

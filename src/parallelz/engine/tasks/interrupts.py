@@ -16,6 +16,7 @@ from parallelz.engine.tasks.runner import Runner
 from parallelz.ids import TaskId
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.processes import descendants
+from parallelz.system.processes.forks import own_frames
 from parallelz.system.processes.own_signals import INTERRUPT_SIGNAL, signal_main_thread
 from parallelz.system.python import internals
 from parallelz.transport.sockets import Waker
@@ -93,14 +94,13 @@ class Interrupts:
             raise KeyboardInterrupt
 
 
-def _is_importing_package(frame: FrameType | None) -> bool:
-    while frame is not None:
+def _is_importing_package(innermost: FrameType | None) -> bool:
+    for frame in own_frames(innermost):
         if frame.f_code.co_name == "<module>":
             spec = frame.f_globals.get("__spec__")
             is_new = internals.is_being_imported(spec)
             if is_new and not is_own_file(frame.f_code.co_filename):
                 return True
-        frame = frame.f_back
     return False
 
 

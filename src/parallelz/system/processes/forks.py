@@ -13,8 +13,8 @@ import sys
 import traceback
 import warnings
 import weakref
-from collections.abc import Callable, Container, Iterable
-from types import BuiltinFunctionType
+from collections.abc import Callable, Container, Iterable, Iterator
+from types import BuiltinFunctionType, FrameType
 from typing import Any, Protocol
 
 from parallelz.system.machine.cores import loaded_libraries
@@ -174,6 +174,13 @@ def fork_program(
         traceback.print_exc()
     finally:
         os._exit(code)
+
+
+def own_frames(frame: FrameType | None) -> Iterator[FrameType]:
+    """Yield a frame and its callers, without those that a fork inherits from the program."""
+    while frame is not None and frame.f_code is not fork_program.__code__:
+        yield frame
+        frame = frame.f_back
 
 
 def call_in_fork(run: Callable[[], object]) -> bool:

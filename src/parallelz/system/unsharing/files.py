@@ -9,9 +9,9 @@ import os
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from traceback import walk_stack
 from typing import Any, NoReturn
 
+from parallelz.system.processes.forks import own_frames
 from parallelz.system.python.named_classes import imported, instances
 from parallelz.system.unsharing import native_outputs
 from parallelz.system.unsharing.descriptors import describe
@@ -179,7 +179,7 @@ def _close_unless_by_owner(file: io.IOBase) -> None:
 
     A task gets a copy of a `ZipFile` among its arguments, but with the inherited file inside.
     """
-    callers = (frame.f_code.co_name for frame, _ in walk_stack(sys._getframe()))
+    callers = (frame.f_code.co_name for frame in own_frames(sys._getframe()))
     if {"close", "__del__"}.isdisjoint(callers):
         type(file).close(file)
 
