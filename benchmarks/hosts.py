@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -300,6 +301,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
         report = {
             "date": datetime.now(UTC).isoformat(timespec="seconds"),
+            "version": version("parallelz"),
             "machine": describe_machine(),
             "hosts": args.hosts,
             "parts": args.parts,
