@@ -115,9 +115,9 @@ def hundreds(count: int = 256, map_s: float = 5) -> Figures:
 
 
 def thousands(
-    count: int = 2000, map_s: float = 30, tasks_s: Sequence[float] = (0.5,)
+    count: int = 1000, map_s: float = 30, tasks_s: Sequence[float] = (0.5,)
 ) -> Figures:
-    """A real controller with 2,000 stand-ins over TCP, for maps that would take 30 s."""
+    """A real controller with 1,000 stand-ins over TCP, for maps that would take 30 s."""
     with stand_ins(count) as cluster:
         recorder = _recorder()
         controller, run = (
