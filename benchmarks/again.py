@@ -15,7 +15,7 @@ from pathlib import Path
 
 from benchmarks.parts import save
 
-JOBS = {  # each is under a second of work
+JOBS = {  # each takes under a second on running workers
     "plain": """
 N, items = 2, range(200)
 def work(x):

@@ -38,12 +38,12 @@ Bars = dict[str, dict[str, float | str]]
 """By job and system: the seconds, or why there are none."""
 
 
-def _figures(name: str) -> dict[str, Any]:
+def recorded(name: str) -> dict[str, Any]:
     return json.loads((RESULTS_DIR / f"{name}.json").read_text())["figures"]
 
 
 def _whole_scripts() -> Bars:
-    rows = _figures("whole")
+    rows = recorded("whole")
     return {
         title: {
             system: rows[job][system]["failure"]
@@ -55,7 +55,7 @@ def _whole_scripts() -> Bars:
 
 
 def _repeated_cells() -> Bars:
-    rows = _figures("again")["notebook"]
+    rows = recorded("again")["notebook"]
     return {
         title: {system: median(rows[job][system], "further") for system in ("map", "joblib")}
         for job, title in CELLS.items()
