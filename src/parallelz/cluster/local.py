@@ -530,7 +530,7 @@ def refuse_in_imports() -> None:
         module = frame.f_globals.get("__name__") or "__main__"
         if frame.f_code.co_name == "<module>" and module != "__main__" and frame.f_back:
             raise RuntimeError(
-                f"this engine imports your module {module!r}, which starts a cluster. Each"
-                " engine would start another one. Start it in a function, or in the script"
-                " that imports the module"
+                f"this engine imports your module {module!r}, which starts a cluster or a map"
+                " during its import. Each engine would start another one. Move that call to"
+                " the script that imports the module"
             )
