@@ -605,6 +605,16 @@ EFFECTS = {
         forks=OWN_COPY,
         spawn=OWN_COPY,
     ),
+    "setting_behind_an_object": Row(
+        """
+        Path("bodies.py").write_text("g = 9.81\\nclass Body:\\n    def fall(self): return g")
+        sys.path_importer_cache.clear()
+        import bodies
+        bodies.g = 1.62
+        result = each(lambda body: body.fall(), [bodies.Body(), bodies.Body()])
+        """,
+        spawn=Warns("there, bodies.g is 9.81"),
+    ),
     "memo_and_memmap": Row(
         """
         import numpy as np

@@ -39,11 +39,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
+Rows = Iterable[Sequence[object]]
 
 LOOKS_PER_S = 100
 """Further calls within a second do not look at the program's directory and environment."""
 
-ROWS_MAX = 20  # the first items of a map, which are searched for sets
+ROWS_MAX = 20  # the first items of a map, which are searched for sets and for code
 
 
 class Linter:
@@ -65,6 +66,7 @@ class Linter:
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
         self._looks_left, self._renewal_s = 0, 0.0
         self._awaiting_items: object = None  # the function of a map whose input is lazy
+        self._check_lazy_rows: Callable[[Rows], None] | None = None
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
         """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
@@ -118,13 +120,42 @@ class Linter:
         elif not self._check_sets(function, ()):
             self._awaiting_items = function
 
-    def _check_sets(self, function: object, rows: Iterable[Sequence[object]]) -> bool:
+    def _check_sets(self, function: object, rows: Rows) -> bool:
         """Check whether seeded forks depend on the order of sets; return whether they may."""
         from parallelz.pitfalls import set_order  # few programs need it
 
         texts = findings_of(set_order.check, function, [*islice(rows, ROWS_MAX)])
         _warn(texts)
         return bool(texts)
+
+    def check_indirect_reads(
+        self,
+        function: Callable[..., object],
+        sequences: Sequence[Iterable[object]],
+        *,
+        is_seeded: bool,
+        are_forks: bool,
+    ) -> None:
+        """Check what `parallelz.map` reads from modules through its objects and first items."""
+        self._check_lazy_rows = None
+        if not user_modules.current().sources:
+            return
+        from parallelz.pitfalls import indirect_reads  # many programs have no modules
+
+        check = partial(
+            indirect_reads.check,
+            run_there=self._modules.run_on_engines,
+            is_seeded=is_seeded,
+            are_forks=are_forks,
+        )
+
+        def check_rows(rows: Rows) -> None:
+            _warn(dict.fromkeys(findings_of(check, function, [*islice(rows, ROWS_MAX)])))
+
+        if all(type(each) in (list, tuple, range) for each in sequences):
+            check_rows(zip(*sequences, strict=False))
+        else:
+            self._check_lazy_rows = check_rows
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float
@@ -167,6 +198,9 @@ class Linter:
         if self._awaiting_items is not None:
             mapped, self._awaiting_items = self._awaiting_items, None
             self._check_sets(mapped, (args for _, args, _ in calls))
+        if self._check_lazy_rows is not None:
+            check_rows, self._check_lazy_rows = self._check_lazy_rows, None
+            check_rows(args for _, args, _ in calls)
         if copied_generators:
             copied_generators.clear()
             _warn(findings_of(self._generators.check, name, calls, copies_count, function))

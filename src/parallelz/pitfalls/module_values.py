@@ -14,7 +14,7 @@ import enum
 import functools
 import itertools
 import sys
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
@@ -103,12 +103,14 @@ class ModuleVariables:
 
     Attributes
     ----------
+    run_on_engines
+        The functions that were sent, and so may have set variables there.
     watches
         For each definition, those that are cheap enough to check before each call.
     """
 
     def __init__(self) -> None:
-        self._run_on_engines: set[FunctionName] = set()
+        self.run_on_engines: set[FunctionName] = set()
         self.watches: LRU[Digest, list[Watch]] = LRU(DEFINITIONS_MAX)
 
     def check(
@@ -117,12 +119,12 @@ class ModuleVariables:
         """Yield a warning if `values`, which a function reads, are different on engines."""
         self.watches.pop(digest, None)
         called = (k for k in walk(function, is_carried=True) if type(k) is FunctionType)
-        self._run_on_engines.update((k.__module__, k.__qualname__) for k in called)
-        self._run_on_engines.update(functions_among(values))
-        constants = constants_among(values, self._run_on_engines)
+        self.run_on_engines.update((k.__module__, k.__qualname__) for k in called)
+        self.run_on_engines.update(functions_among(values))
+        constants = constants_among(values, self.run_on_engines)
         if watches := _watches_for(constants):
             self.watches.put(digest, watches)
-        return _check_constants(name_of(function), constants)
+        return check_constants(name_of(function), constants)
 
 
 def values_read_by(function: object) -> Iterator[ModuleValue]:
@@ -145,46 +147,43 @@ def values_read_by(function: object) -> Iterator[ModuleValue]:
                 methods = [m for m in walk(value, is_carried=True) if type(m) is FunctionType]
                 if methods:
                     waiting += ((method, readers) for method in methods)
-                elif found.__module__ not in MAIN_MODULES and not issubclass(found, enum.Enum):
+                elif has_variables(found):
                     where = f"{found.__qualname__}.{name}"
                     yield ModuleValue(found.__module__, where, value, readers)
         elif isinstance(found, FunctionType):
-            for each in _named_in(found, readers):
+            for each in named_in(found, readers):
                 is_code = isinstance(each.value, FunctionType | type)
                 if is_code and is_own(each.value.__module__):
                     waiting.append((each.value, each.readers))
                 yield each
 
 
-def _named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[ModuleValue]:
+def has_variables(kind: type) -> bool:
+    """Return whether the attributes of a class count as variables of its module."""
+    return kind.__module__ not in MAIN_MODULES and not issubclass(kind, enum.Enum)
+
+
+def named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[ModuleValue]:
+    """Yield the variables of modules that a function itself names, and the script's code."""
     home = function.__globals__.get("__name__") or ""
     if is_importable(function):
         readers = readers | {home}
     namespace = globals_of(function) if is_own(home) else function.__globals__
-    found = [(name, namespace.get(name)) for name in facts_of(function.__code__).global_names]
-    words = facts_of(function.__code__).words
-    for name, value in [*found, *_imported_by(function, words)]:
+    facts = facts_of(function.__code__)
+    imported = map(sys.modules.get, facts.imports)
+    modules = [each for each in imported if isinstance(each, ModuleType)]
+    for name in facts.global_names:
+        value = namespace.get(name)
         if isinstance(value, ModuleType):
-            if is_own(value.__name__):
-                names = words & vars(value).keys()
-                yield from (
-                    ModuleValue(value.__name__, each, vars(value)[each], readers)
-                    for each in names
-                )
+            modules.append(value)
         elif home not in MAIN_MODULES or isinstance(value, FunctionType | type):
             yield ModuleValue(home, name, value, readers)
-
-
-def _imported_by(function: FunctionType, words: Set[str]) -> Iterator[tuple[str, ModuleType]]:
-    """Yield the user's modules that a function itself imports, if the program has them, too."""
-    for name in facts_of(function.__code__).imports:
-        module = sys.modules.get(name)
-        if module is not None and is_own(name):
-            yield name, module
-            inside = [vars(module).get(each) for each in words]
-            yield from (
-                (each.__name__, each) for each in inside if isinstance(each, ModuleType)
-            )
+    for module in modules:  # it grows meanwhile, for ``lab.config.steps``
+        for name in facts.words & vars(module).keys() if is_own(module.__name__) else ():
+            value = vars(module)[name]
+            yield ModuleValue(module.__name__, name, value, readers)
+            if isinstance(value, ModuleType) and value not in modules:
+                modules.append(value)
 
 
 def constants_among(
@@ -239,7 +238,7 @@ def _importing(value: ModuleValue) -> list[str]:
     )
 
 
-def _check_constants(function_name: str, constants: Iterable[ModuleConstant]) -> Iterator[str]:
+def check_constants(function_name: str, constants: Iterable[ModuleConstant]) -> Iterator[str]:
     """Yield a warning about constants of modules that have another value on engines."""
     changed = [k for k in constants if not (k.fits or inherited.has_variable(*k.read[:3]))]
     if not changed:

@@ -12,20 +12,17 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
-from itertools import islice
 from numbers import Number
 from types import FunctionType
 from typing import Any
 
-from parallelz.pitfalls.copied_rng import attributes_of, held_by, values_of
+from parallelz.pitfalls.copied_rng import held_by, values_of
+from parallelz.pitfalls.object_parts import OBJECTS_MAX, attributes_of, items_of
 from parallelz.serialize.by_value.walk import attributes_of_class, used_by, variables_of, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.processes import descendants
-
-_ITEMS_MAX = 20  # that are read from one container
-_OBJECTS_MAX = 2000
 
 _MAKERS = frozenset(["set", "frozenset"])
 _ORDERLESS = frozenset(["len", "sorted", "isin", "add", "discard", "remove"])
@@ -68,20 +65,14 @@ def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()
 
 def _holds_set(value: Any) -> bool:  # noqa: ANN401 - any object
     """Return whether a value or all its items are sets, of other things than numbers."""
-    sets = [value] if type(value) in (set, frozenset) else _items_of(value)
+    sets = [value] if type(value) in (set, frozenset) else items_of(value)
     return {*map(type, sets)} <= {set, frozenset} and not all(map(_is_numeric, sets))
 
 
 def _is_numeric(value: object) -> bool:
     if type(value) in (tuple, set, frozenset):
-        return all(map(_is_numeric, _items_of(value)))
+        return all(map(_is_numeric, items_of(value)))
     return issubclass(type(value), Number)
-
-
-def _items_of(value: Any) -> list[object]:  # noqa: ANN401 - any object
-    if issubclass(type(value), dict):
-        return [*islice(dict.values(value), _ITEMS_MAX)]
-    return [*islice(value, _ITEMS_MAX)] if type(value) in (list, tuple, set, frozenset) else []
 
 
 class _Reached:
@@ -89,7 +80,7 @@ class _Reached:
 
     def __init__(self, function: object, rows: Sequence[Sequence[object]]) -> None:
         self.names_of_sets: set[str] = set()
-        self._left_count = _OBJECTS_MAX
+        self._left_count = OBJECTS_MAX
         self.functions = [
             each
             for each in walk((*rows, function), self._parts_of, inside=self._used_by)
@@ -121,7 +112,7 @@ class _Reached:
         attributes = attributes_of(value)
         self._note(attributes.items())
         if not is_own(type(value).__module__):
-            return [attributes.get("__wrapped__"), *_items_of(value)]
+            return [attributes.get("__wrapped__"), *items_of(value)]
         return [*attributes.values(), type(value)]
 
 

@@ -207,6 +207,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
     with Placement(call, count).workers() as workers, ExitStack() as shown:
+        workers.check(call.f, call.sequences)
         with defining_for_loop():
             results = workers.view.imap(
                 workers.function_for(call.f),

@@ -217,6 +217,7 @@ def _run(call: MapCall, place: AbstractContextManager[Workers]) -> list[Any]:
     finished: dict[int, object] = {}
     try:
         with place as workers:
+            workers.check(call.f, call.sequences)
             with defining_for_loop():
                 result = workers.view.map_async(
                     workers.function_for(call.f),

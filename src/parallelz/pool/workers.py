@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import math
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import NamedTuple
 
@@ -45,6 +45,13 @@ class Workers(NamedTuple):
     def connection(self) -> Connection:
         """That of the view."""
         return self.view._connection
+
+    def check(self, f: Callable[..., object], sequences: Sequence[Iterable[object]]) -> None:
+        """Warn if the engines' copies of the user's modules make a map differ from its loop."""
+        are_forks = self.connection.definitions.heritage is not None
+        self.connection.linter.check_indirect_reads(
+            f, sequences, is_seeded=self.view.seed is not None, are_forks=are_forks
+        )
 
     def function_for(self, f: Callable[..., object]) -> Callable[..., object]:
         """Return the function with the parts of the script that it may look up."""

@@ -1,0 +1,140 @@
+"""A map is warned of variables of modules, whichever objects lead to their readers."""
+
+import sys
+import warnings
+
+import cloudpickle
+import pytest
+
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.pitfalls.linter import Linter
+from parallelz.serialize.payload import PLAIN
+from parallelz.serialize.setups.engine_names import EngineNames
+
+MODELS = """
+import functools
+import numpy as np
+from own_lab import config
+
+fresh, fixed = np.random.default_rng(), np.random.default_rng(1)
+
+class Model:
+    mass = 1
+    def __init__(self): self.start = config.rate * fresh.random()
+    def predict(self): return config.rate
+    def weigh(self): return self.mass * self.start
+    def draw_fresh(self): return fresh.random()
+    def draw_fixed(self): return fixed.random()
+
+class Child(Model):
+    def weigh(self): return super().weigh()
+
+class Callable:
+    def __call__(self): return config.rate
+
+class Array(np.ndarray):
+    def sum(self, **options): return config.rate
+
+def run(): return config.rate
+def other(): return 0
+
+memo, solvers, default = functools.cache(run), {"euler": run}, Model()
+"""
+
+HEAD = """
+import functools, types
+import numpy as np
+import own_lab.config
+from own_lab import config, models
+model, items = models.Child(), [0]
+"""
+
+
+@pytest.fixture
+def warnings_of(tmp_path, monkeypatch):
+    """Return a function that runs a script, and checks the map of its `f` over its `items`."""
+    (package := tmp_path / "own_lab").mkdir()
+    for name, text in {"__init__": "", "config": "rate = 1", "models": MODELS}.items():
+        (package / f"{name}.py").write_text(text)
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def check(script, *, are_forks=False):
+        names, linter = {"__name__": "__main__"}, Linter(EngineNames())
+        exec(HEAD + script, names)
+        f, items = names["f"], names["items"]
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
+            Definitions(list, linter=linter).of(f)
+            linter.check_calls("f", [(PLAIN, (item,), {}) for item in items])
+        return [str(each.message) for each in caught]
+
+    yield check
+    for name in ("own_lab", "own_lab.config", "own_lab.models"):
+        del sys.modules[name]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "f = lambda _: models.run()",
+        "f = lambda _: own_lab.config.rate",
+        "f = lambda _: model.predict()",
+        "f = lambda _: models.Child().start",
+        "f = lambda _: models.memo()",
+        "f = lambda name: models.solvers[name]()",
+        "f = lambda _: models.default.predict()",
+        "f = lambda _, model=model: model.predict()",
+        "f = functools.partial(lambda model, _: model.predict(), model)",
+        "box = types.SimpleNamespace(all=[model]); f = lambda _: box.all[0].predict()",
+        "f, items = lambda model: model.predict(), [model]",
+        "f, items = lambda model: model.predict(), iter([model])",
+        "f, items = lambda solve: solve(), [models.other, models.run]",
+        "f, items = lambda solve: solve(), [models.Callable()]",
+        "f, items = np.sum, [models.Array(1)]",
+        "data = np.ones((20,) * 4).tolist(); f = lambda k: (models.solvers[k](), data)",
+    ],
+)
+def test_a_changed_setting_is_warned_of_once(warnings_of, script):
+    assert warnings_of(script) == []
+    (text,) = warnings_of(f"config.rate = 2\n{script}")
+    assert "there, own_lab.config.rate is 1" in text
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "f = lambda _: model.weigh()",
+        "f = lambda _: models.other()",
+        "f, items = lambda model: model.start, [model]",
+        "f, items = lambda row: row['rate'], [{'rate': config.rate}]",
+    ],
+)
+def test_code_that_only_the_program_runs_does_not_count(warnings_of, script):
+    assert warnings_of(f"config.rate = 2\n{script}") == []
+    assert warnings_of(script, are_forks=True) == []
+
+
+def test_the_attributes_of_an_objects_class_count(warnings_of):
+    (text,) = warnings_of("models.Model.mass = 2; f = lambda _: model.weigh()")
+    assert "own_lab.models.Model.mass is 1" in text
+
+
+def test_forks_and_modules_that_go_by_value_have_the_setting(warnings_of):
+    script = "config.rate = 2; call = models.Callable(); f = lambda _: call()"
+    assert warnings_of(script, are_forks=True) == []
+    cloudpickle.register_pickle_by_value(sys.modules["own_lab"])
+    try:
+        assert warnings_of(script) == []
+    finally:
+        cloudpickle.unregister_pickle_by_value(sys.modules["own_lab"])
+
+
+@pytest.mark.parametrize(
+    ("name", "are_forks", "count"),
+    [("fresh", True, 1), ("fresh", False, 0), ("fixed", False, 1)],
+)
+def test_generators_that_repeat_in_each_worker_are_warned_of(
+    warnings_of, name, are_forks, count
+):
+    texts = warnings_of(f"f = lambda _: model.draw_{name}()", are_forks=are_forks)
+    assert [f"generator 'own_lab.models.{name}'" in text for text in texts] == [True] * count
