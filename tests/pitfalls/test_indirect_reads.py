@@ -21,6 +21,12 @@ fresh, fixed = np.random.default_rng(), np.random.default_rng(1)
 class Model:
     mass = 1
     def __init__(self): self.start = config.rate * fresh.random()
+    def __eq__(self, other): return isinstance(other, Model)
+    def __repr__(self): return f"at {config.rate}"
+    def child(self): return Model()
+    def late(self):
+        from .config import rate
+        return rate
     def predict(self): return config.rate
     def weigh(self): return self.mass * self.start
     def draw_fresh(self): return fresh.random()
@@ -29,6 +35,16 @@ class Model:
 class Child(Model):
     def weigh(self): return super().weigh()
 
+class Options:
+    level = 1
+    def __init__(self): self.values = {}
+    def load(self): self.values.update(rate=2)
+    def get(self): return self.values.setdefault("rate", self.level)
+    @classmethod
+    def configure(cls): cls.level = 2
+
+options = Options()
+
 class Callable:
     def __call__(self): return config.rate
 
@@ -36,6 +52,7 @@ class Array(np.ndarray):
     def sum(self, **options): return config.rate
 
 def run(): return config.rate
+def given(settings): return settings.rate
 def other(): return 0
 
 memo, solvers, default = functools.cache(run), {"euler": run}, Model()
@@ -59,13 +76,16 @@ def warnings_of(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
 
     def check(script, *, are_forks=False):
-        names, linter = {"__name__": "__main__"}, Linter(EngineNames())
-        exec(HEAD + script, names)
-        f, items = names["f"], names["items"]
-        with warnings.catch_warnings(record=True, action="always") as caught:
+        linter = Linter(EngineNames())
+        monkeypatch.setattr(sys.modules["__main__"], "_ih", [script], raising=False)
+
+        def send(f, items):
             linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
             Definitions(list, linter=linter).of(f)
             linter.check_calls("f", [(PLAIN, (item,), {}) for item in items])
+
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            exec(f"{HEAD}{script}\nsend(f, items)", {"__name__": "__main__", "send": send})
         return [str(each.message) for each in caught]
 
     yield check
@@ -80,6 +100,11 @@ def warnings_of(tmp_path, monkeypatch):
         "f = lambda _: own_lab.config.rate",
         "f = lambda _: model.predict()",
         "f = lambda _: models.Child().start",
+        "f = lambda _: model.predict() + config.rate",
+        "f = lambda _: model.child()",
+        "f = lambda _: model.late()",
+        "f = lambda _: models.given(config)",
+        "f, items = lambda solve: solve(), [models.other] * 90 + [models.run] * 10",
         "f = lambda _: models.memo()",
         "f = lambda name: models.solvers[name]()",
         "f = lambda _: models.default.predict()",
@@ -119,12 +144,24 @@ def test_the_attributes_of_an_objects_class_count(warnings_of):
     assert "own_lab.models.Model.mass is 1" in text
 
 
+@pytest.mark.parametrize(
+    ("call", "name"), [("options.load()", "options"), ("Options.configure()", "Options.level")]
+)
+def test_what_a_method_changes_only_in_the_program_counts(warnings_of, call, name):
+    script = "f = lambda _: models.options.get()"
+    assert warnings_of(f"models.options.get()\n{script}") == []
+    (text,) = warnings_of(f"models.{call}\n{script}")
+    assert f"own_lab.models.{name} is " in text
+
+
 def test_forks_and_modules_that_go_by_value_have_the_setting(warnings_of):
     script = "config.rate = 2; call = models.Callable(); f = lambda _: call()"
     assert warnings_of(script, are_forks=True) == []
     cloudpickle.register_pickle_by_value(sys.modules["own_lab"])
     try:
         assert warnings_of(script) == []
+        (text,) = warnings_of("def f(_): from own_lab.config import rate; return rate")
+        assert text.endswith("Pass the values as arguments instead")
     finally:
         cloudpickle.unregister_pickle_by_value(sys.modules["own_lab"])
 

@@ -261,7 +261,7 @@ def test_whatever_the_program_changes_in_a_module_is_warned_of(
     for function in functions:
         (text,) = warnings_of(function)
         assert told in text
-        assert "by_value(own_model) and cloudpickle" in text
+        assert "by_value(own_model); cloudpickle" in text
         assert "by_value(own_options)" in text
 
 

@@ -8,6 +8,7 @@ methods that these name.
 from __future__ import annotations
 
 import ast
+import contextlib
 import linecache
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -15,13 +16,13 @@ from functools import partial
 from types import (
     BuiltinFunctionType,
     FunctionType,
+    MemberDescriptorType,
     MethodType,
     ModuleType,
 )
 from typing import Any, NamedTuple
 
 from parallelz.pitfalls.module_values import ModuleValue, values_read_by
-from parallelz.pitfalls.object_parts import attributes_of
 from parallelz.serialize.by_value.pickler import PickledFunction, contents_of_cells
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts, used_by
 from parallelz.serialize.bytecode import facts_of
@@ -32,6 +33,7 @@ from parallelz.serialize.reducers.table import is_copied_generator
 
 _DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
 _OBJECTS_MAX = 500  # that are searched in one value
+_KEYS_MAX = 100  # a dict with more holds data, not settings
 
 _SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"))
 """Classes of libraries whose objects exist to draw numbers, whatever their code looks like."""
@@ -167,6 +169,32 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
                 waiting.append(_Path(Found(name, inner, sampler), holders, attributes))
 
 
+def attributes_of(value: object) -> dict[str, object]:
+    """Return an object's attributes, or a dict's named items, without running its code."""
+    if type(value) is dict:
+        items = list(value.items()) if len(value) <= _KEYS_MAX else ()
+        return {key: item for key, item in items if type(key) is str and not _is_plain(item)}
+    if issubclass(type(value), type | ModuleType | FunctionType):
+        return {}
+    found: dict[str, object] = {}
+    for members in map(vars, type(value).__mro__[:-1]):
+        if type(fields := members.get("_fields")) is tuple and issubclass(type(value), tuple):
+            found.update(zip(map(str, fields), tuple.__iter__(value), strict=False))  # type: ignore[arg-type]
+        for name, member in members.items() if "__slots__" in members else ():
+            if type(member) is MemberDescriptorType:
+                with contextlib.suppress(AttributeError):  # it is not set
+                    found[name] = member.__get__(value)
+    try:
+        attributes = object.__getattribute__(value, "__dict__")
+    except AttributeError:
+        return found
+    return found | attributes if type(attributes) is dict else found
+
+
+def _is_plain(value: object) -> bool:
+    return value is None or type(value) in (bool, int, float, str)
+
+
 def _is_sampler(value: object) -> bool:
     kinds = (getattr(sys.modules.get(module), name, ()) for module, name in _SAMPLERS)
     return issubclass(type(value), tuple(kinds))
@@ -229,7 +257,7 @@ def check_module_values(function_name: str, values: Iterable[ModuleValue]) -> It
 
     Each engine that imports their module creates the same generator.
     """
-    for module, name, value, _ in values:
+    for module, name, value, *_ in values:
         # Not those in other objects, because the code that uses them is unknown here.
         for _, generator, source in generators_among({name: value}):
             if source is not value or not _is_seeded(generator):
@@ -255,7 +283,7 @@ def never_renewed(values: Iterable[ModuleValue], code: object) -> list[ModuleVal
 
 def check_unseeded(generators: Iterable[ModuleValue], *, are_forks: bool) -> Iterator[str]:
     """Yield warnings about generators of modules that have no seed, for forks or with seed=."""
-    for module, name, value, _ in generators:
+    for module, name, value, *_ in generators:
         if _is_seeded(value):
             continue
         effect = (

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain, islice
 from types import FunctionType
-from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, TypeVar, TypeVarTuple, cast
 
 from parallelz.ids import Digest
 from parallelz.pitfalls import copied_rng, program_objects
@@ -39,12 +39,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
-Rows = Iterable[Sequence[object]]
+RowCheck = partial[Iterator[str]]  # it takes the arguments of some calls
 
 LOOKS_PER_S = 100
 """Further calls within a second do not look at the program's directory and environment."""
 
-ROWS_MAX = 20  # the first items of a map, which are searched for sets and for code
+ROWS_MAX = 20  # the first items of a map are searched, and as many that are spread over it
 
 
 class Linter:
@@ -65,8 +65,8 @@ class Linter:
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
         self._looks_left, self._renewal_s = 0, 0.0
-        self._awaiting_items: object = None  # the function of a map whose input is lazy
-        self._check_lazy_rows: Callable[[Rows], None] | None = None
+        # By kind, because a map that is empty or fully cached leaves its checks here.
+        self._awaiting_rows: dict[object, RowCheck] = {}
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
         """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
@@ -112,21 +112,10 @@ class Linter:
         if self.is_for_one_call and (is_seeded or are_forks):
             check = partial(copied_rng.check_unseeded_in_modules, are_forks=are_forks)
             _warn(dict.fromkeys(findings_of(check, function)))
-        self._awaiting_items = None
-        if not (is_seeded and are_forks):
-            return
-        if all(type(each) in (list, tuple, range) for each in sequences):
-            self._check_sets(function, zip(*sequences, strict=False))
-        elif not self._check_sets(function, ()):
-            self._awaiting_items = function
+        if is_seeded and are_forks:
+            from parallelz.pitfalls import set_order  # few programs need it
 
-    def _check_sets(self, function: object, rows: Rows) -> bool:
-        """Check whether seeded forks depend on the order of sets; return whether they may."""
-        from parallelz.pitfalls import set_order  # few programs need it
-
-        texts = findings_of(set_order.check, function, [*islice(rows, ROWS_MAX)])
-        _warn(texts)
-        return bool(texts)
+            self._check_rows(partial(set_order.check, function), sequences)
 
     def check_indirect_reads(
         self,
@@ -136,26 +125,29 @@ class Linter:
         is_seeded: bool,
         are_forks: bool,
     ) -> None:
-        """Check what `parallelz.map` reads from modules through its objects and first items."""
-        self._check_lazy_rows = None
+        """Check what `parallelz.map` reads from modules through its objects and items."""
         if not user_modules.current().sources:
             return
         from parallelz.pitfalls import indirect_reads  # many programs have no modules
 
         check = partial(
             indirect_reads.check,
+            function,
             run_there=self._modules.run_on_engines,
-            is_seeded=is_seeded,
+            is_seeded=is_seeded and self.is_for_one_call,  # see `check_map`
             are_forks=are_forks,
         )
+        self._check_rows(check, sequences)
 
-        def check_rows(rows: Rows) -> None:
-            _warn(dict.fromkeys(findings_of(check, function, [*islice(rows, ROWS_MAX)])))
-
-        if all(type(each) in (list, tuple, range) for each in sequences):
-            check_rows(zip(*sequences, strict=False))
-        else:
-            self._check_lazy_rows = check_rows
+    def _check_rows(self, check: RowCheck, sequences: Sequence[Iterable[object]]) -> None:
+        """Run a check on some of a map's items; on lazy ones when they are submitted."""
+        self._awaiting_rows.pop(check.func, None)
+        lists = cast("Sequence[Sequence[object]]", sequences)
+        is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
+        texts = findings_of(lambda: check([] if is_lazy else _some_rows_of(lists)))
+        _warn(dict.fromkeys(texts))
+        if is_lazy and not texts:
+            self._awaiting_rows[check.func] = check
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float
@@ -195,12 +187,11 @@ class Linter:
         self, name: str, calls: Sequence[Call], copies_count: int = 1, function: object = None
     ) -> None:
         """Check the arguments of calls that were just pickled; see `SentGenerators.check`."""
-        if self._awaiting_items is not None:
-            mapped, self._awaiting_items = self._awaiting_items, None
-            self._check_sets(mapped, (args for _, args, _ in calls))
-        if self._check_lazy_rows is not None:
-            check_rows, self._check_lazy_rows = self._check_lazy_rows, None
-            check_rows(args for _, args, _ in calls)
+        if self._awaiting_rows:
+            checks, self._awaiting_rows = self._awaiting_rows, {}
+            rows = [args for _, args, _ in islice(calls, ROWS_MAX)]
+            for check in checks.values():
+                _warn(dict.fromkeys(findings_of(check, rows)))
         if copied_generators:
             copied_generators.clear()
             _warn(findings_of(self._generators.check, name, calls, copies_count, function))
@@ -267,6 +258,12 @@ def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Itera
     del step
     yield items
     _warn(findings_of(read.check))
+
+
+def _some_rows_of(columns: Sequence[Sequence[object]]) -> list[list[object]]:
+    numbers = range(min(map(len, columns)))
+    chosen = {*numbers[:ROWS_MAX], *numbers[:: len(numbers) // ROWS_MAX + 1]}
+    return [[column[number] for column in columns] for number in sorted(chosen)]
 
 
 def _warn(texts: Iterable[str]) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import ast
 import enum
 import functools
+import inspect
 import itertools
 import sys
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -65,6 +66,7 @@ class ModuleValue(NamedTuple):
     name: str  # of an attribute: ``Class.name``
     value: object
     readers: frozenset[str]  # modules of functions that engines import and that lead to it
+    is_imported: bool = False  # by an import in the function, so it never goes by value
 
 
 class ModuleConstant(NamedTuple):
@@ -170,24 +172,38 @@ def named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[Module
         readers = readers | {home}
     namespace = globals_of(function) if is_own(home) else function.__globals__
     facts = facts_of(function.__code__)
-    imported = map(sys.modules.get, facts.imports)
-    modules = [each for each in imported if isinstance(each, ModuleType)]
+    modules = [(each, True) for each in _imported_by(function)]
     for name in facts.global_names:
         value = namespace.get(name)
         if isinstance(value, ModuleType):
-            modules.append(value)
+            modules.append((value, False))
         elif home not in MAIN_MODULES or isinstance(value, FunctionType | type):
             yield ModuleValue(home, name, value, readers)
-    for module in modules:  # it grows meanwhile, for ``lab.config.steps``
-        for name in facts.words & vars(module).keys() if is_own(module.__name__) else ():
+    for module, is_imported in modules:  # the loop appends submodules
+        if not is_own(module.__name__):
+            continue
+        for name in facts.words & vars(module).keys():
             value = vars(module)[name]
-            yield ModuleValue(module.__name__, name, value, readers)
-            if isinstance(value, ModuleType) and value not in modules:
-                modules.append(value)
+            yield ModuleValue(module.__name__, name, value, readers, is_imported)
+            if isinstance(value, ModuleType) and (value, is_imported) not in modules:
+                modules.append((value, is_imported))
+
+
+def _imported_by(function: FunctionType) -> list[ModuleType]:
+    """Return the modules that a function itself may import, if the program has them, too."""
+    facts = facts_of(function.__code__)
+    names = [*facts.imports, *(each.lstrip(".") for each in facts.members)]
+    # The facts do not tell whether an import is relative.
+    parts = (function.__globals__.get("__package__") or "").split(".")
+    full = (".".join([*parts[:end], name]) for name in names for end in range(len(parts) + 1))
+    return [each for each in map(sys.modules.get, full) if isinstance(each, ModuleType)]
 
 
 def constants_among(
-    values: Iterable[ModuleValue], run_there: Container[FunctionName]
+    values: Iterable[ModuleValue],
+    run_there: Container[FunctionName],
+    *,
+    knows_methods: bool = False,
 ) -> list[ModuleConstant]:
     """Return the variables that have the values of their import on engines.
 
@@ -195,9 +211,11 @@ def constants_among(
     ----------
     run_there
         Functions that engines run, which may set variables there.
+    knows_methods
+        Whether these include the methods of objects, so that others run only in the program.
     """
     found = []
-    changes = functools.cache(functools.partial(changes_of_script, run_there))
+    changes = functools.cache(lambda: changes_of_script(run_there, knows_methods=knows_methods))
     for each in map(_at_home, values):
         constant = _constants_of(each.module).get(each.name)
         setters = constant.setters if isinstance(constant, Literal) else ()
@@ -208,14 +226,14 @@ def constants_among(
         if fits and not isinstance(constant, Literal) and not isinstance(each.value, type):
             key = () if isinstance(each.value, _SHARED) else (id(each.value),)
             fits = changes().isdisjoint([(each.module, each.name), *key])
-        if _importing(each):
+        if each.is_imported or _importing(each):
             found.append(ModuleConstant(each, constant, fits))
     return found
 
 
 def functions_among(values: Iterable[ModuleValue]) -> Iterator[FunctionName]:
     """Yield the functions of the user's modules."""
-    for _, _, value, _ in values:
+    for _, _, value, *_ in values:
         if isinstance(value, FunctionType) and is_own(value.__module__):
             yield value.__module__, value.__qualname__
 
@@ -251,17 +269,19 @@ def check_constants(function_name: str, constants: Iterable[ModuleConstant]) -> 
     )
     there = ", ".join(dict.fromkeys(facts))
     modules = dict.fromkeys(name for each in changed for name in _importing(each.read))
-    calls = " and ".join(f"cloudpickle.register_pickle_by_value({name})" for name in modules)
+    calls = "; ".join(f"cloudpickle.register_pickle_by_value({name})" for name in modules)
+    is_imported = any(each.read.is_imported for each in changed)
+    other_way = "" if is_imported else f", or let the code go by value: {calls}"
     yield (
         f"{function_name} uses what your program has changed in a module. Engines do not see"
         f" this, because they have their own copy of it: there, {there}. Pass the values"
-        f" as arguments instead, or let the code go by value: {calls}"
+        f" as arguments instead{other_way}"
     )
 
 
 def _watches_for(constants: Iterable[ModuleConstant]) -> list[Watch]:
     watches, cell_count = {}, len(cells())
-    for (module, name, value, _), constant, fits in constants:
+    for (module, name, value, *_), constant, fits in constants:
         if isinstance(constant, Literal) or (cell_count and not callable(value)):
             atom = value if isinstance(value, _SHARED) else None
             watch = Watch(module, name, id(value), atom, constant, fits, cell_count)
@@ -303,7 +323,9 @@ def _constants_among(own: UserModules, module: str) -> Mapping[str, Constant]:
 # -- what a script or notebook changes in them, by its source --------------------------
 
 
-def changes_of_script(run_there: Container[tuple[str, str]]) -> set[Change]:
+def changes_of_script(
+    run_there: Container[FunctionName], *, knows_methods: bool
+) -> set[Change]:
     """Return what the script may change, unless these functions change it on engines, too."""
     names = script_globals()
     texts = script_texts()
@@ -313,6 +335,8 @@ def changes_of_script(run_there: Container[tuple[str, str]]) -> set[Change]:
         value: Any = names.get(path[0])
         variable = ("", "")
         for name in path[1:]:
+            if knows_methods and found is here:
+                here.update(_changes_by_method(value, name, run_there))
             if type(value) is ModuleType:
                 variable = (value.__name__, name)
             elif issubclass(type(value), type):
@@ -328,6 +352,25 @@ def changes_of_script(run_there: Container[tuple[str, str]]) -> set[Change]:
                 is_there = (each.__module__, each.__qualname__) in run_there
                 (there if is_there else found).update(_changes_of(each))
     return here - there
+
+
+def _changes_by_method(
+    owner: Any,  # noqa: ANN401 - any object
+    name: str,
+    run_there: Container[FunctionName],
+) -> Iterator[Change]:
+    """Yield what ``owner.name(...)`` may change in an object or class of the user."""
+    kind = owner if issubclass(type(owner), type) else type(owner)
+    method: Any = inspect.getattr_static(kind, name, None)
+    method = method.__func__ if type(method) in (classmethod, staticmethod) else method
+    if type(method) is not FunctionType or not is_own(method.__module__):
+        return
+    if (method.__module__, method.__qualname__) not in run_there:
+        facts = facts_of(method.__code__)
+        for each in facts.bound_attributes | facts.changed_attributes:
+            yield (
+                (kind.__module__, f"{kind.__qualname__}.{each}") if owner is kind else id(owner)
+            )
 
 
 def _changes_of(function: FunctionType) -> Iterator[Change]:

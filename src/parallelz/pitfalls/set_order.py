@@ -10,18 +10,16 @@ import ast
 import linecache
 import os
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
+from itertools import chain, islice
 from numbers import Number
-from types import FunctionType
 from typing import Any
 
-from parallelz.pitfalls.copied_rng import held_by, values_of
-from parallelz.pitfalls.object_parts import OBJECTS_MAX, attributes_of, items_of
-from parallelz.serialize.by_value.walk import attributes_of_class, used_by, variables_of, walk
+from parallelz.pitfalls.copied_rng import held_by
+from parallelz.pitfalls.reached import Reached, items_of
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.files import tree_of
-from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.processes import descendants
 
 _MAKERS = frozenset(["set", "frozenset"])
@@ -49,7 +47,9 @@ def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
 
 def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()) -> str:
     """Return where the user's code may depend on the order of a set, or ""."""
-    reached = _Reached(function, rows)
+    reached = Reached([function, *chain(*rows)], has_all_members=True)
+    variables = _variables_in(reached, function, rows)
+    names_of_sets = {name for name, value in variables if _holds_set(value)}
     functions_by_line = cache(_functions_by_line)
     for each in reached.functions:
         code = each.__code__
@@ -58,7 +58,7 @@ def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()
         if not trees and _MAKERS.intersection(facts_of(code).global_names):
             return code.co_name  # without the source, any use may count
         for tree in trees:
-            for node in _sets_in(tree, {*reached.names_of_sets}):
+            for node in _sets_in(tree, {*names_of_sets}):
                 return f"{code.co_name} (line {node.lineno})"
     return ""
 
@@ -75,45 +75,20 @@ def _is_numeric(value: object) -> bool:
     return issubclass(type(value), Number)
 
 
-class _Reached:
-    """The user's functions that a call may run, and the names under which they receive sets."""
-
-    def __init__(self, function: object, rows: Sequence[Sequence[object]]) -> None:
-        self.names_of_sets: set[str] = set()
-        self._left_count = OBJECTS_MAX
-        self.functions = [
-            each
-            for each in walk((*rows, function), self._parts_of, inside=self._used_by)
-            if type(each) is FunctionType and is_own(each.__globals__.get("__name__"))
-        ]
-        held = held_by(function)
-        self._note(held.items())
-        bound = [value for name, value in held.items() if name.startswith("argument")]
-        for code in (each.__code__ for each in self.functions[:1]):
-            names = [name for name in code.co_varnames[: code.co_argcount] if name != "self"]
-            for row in rows:
-                self._note(zip(names, (*bound, *row), strict=False))
-
-    def _note(self, variables: Iterable[tuple[str, object]]) -> None:
-        self.names_of_sets.update(name for name, value in variables if _holds_set(value))
-
-    def _used_by(self, code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module
-        if type(code) is FunctionType:
-            if is_own(code.__globals__.get("__name__")):
-                self._note((variables_of(code) | values_of(code)).items())
-        elif is_own(code.__module__ if isinstance(code, type) else code.__name__):
-            self._note(attributes_of_class(code).items())
-        return used_by(code)
-
-    def _parts_of(self, value: object) -> list[object]:
-        self._left_count -= 1
-        if self._left_count < 0:
-            return []
-        attributes = attributes_of(value)
-        self._note(attributes.items())
-        if not is_own(type(value).__module__):
-            return [attributes.get("__wrapped__"), *items_of(value)]
-        return [*attributes.values(), type(value)]
+def _variables_in(
+    reached: Reached, function: object, rows: Sequence[Sequence[object]]
+) -> Iterator[tuple[str, object]]:
+    """Yield the values that the code receives, with their names there."""
+    held = held_by(function)
+    for namespace in (held, *reached.namespaces):
+        yield from namespace.items()
+    yield from ((name, value) for (_, name), value in reached.members.items())
+    yield from ((each.name, each.value) for each in chain(*reached.functions.values()))
+    bound = [value for name, value in held.items() if name.startswith("argument")]
+    for code in (each.__code__ for each in islice(reached.functions, 1)):
+        names = [name for name in code.co_varnames[: code.co_argcount] if name != "self"]
+        for row in rows:
+            yield from zip(names, (*bound, *row), strict=False)
 
 
 def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:

@@ -47,7 +47,7 @@ class Workers(NamedTuple):
         return self.view._connection
 
     def check(self, f: Callable[..., object], sequences: Sequence[Iterable[object]]) -> None:
-        """Warn if the engines' copies of the user's modules make a map differ from its loop."""
+        """Warn if the engines' copies of the user's modules may change a map's results."""
         are_forks = self.connection.definitions.heritage is not None
         self.connection.linter.check_indirect_reads(
             f, sequences, is_seeded=self.view.seed is not None, are_forks=are_forks

@@ -1,0 +1,143 @@
+"""Finds the user's code that a map may run, also through its objects and items.
+
+In ``model.predict(x)``, no global name leads to the code of `predict`, so the data is searched.
+"""
+
+from __future__ import annotations
+
+import linecache
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+from types import FunctionType, ModuleType
+from typing import Any
+
+from parallelz.pitfalls.copied_rng import attributes_of, values_of
+from parallelz.pitfalls.module_values import ModuleValue, named_in
+from parallelz.serialize.by_value.walk import (
+    ATOMS,
+    PARTS_OF,
+    attributes_of_class,
+    own_parts,
+    variables_of,
+)
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules.user_modules import is_own
+
+_ITEMS_MAX = 20  # that are read from one container
+_OBJECTS_MAX = 2000
+
+_CONSTRUCTORS = frozenset(["__new__", "__init__", "__post_init__", "__init_subclass__"])
+
+
+class Reached:
+    """A search that goes breadth first, so that its limit cuts off the deepest data.
+
+    Parameters
+    ----------
+    has_all_members
+        Whether all members of a class count. Otherwise those count that the code names, or
+        that Python or a third-party base class may call.
+
+    Attributes
+    ----------
+    functions
+        The user's functions, the nearest first, with what each names in modules.
+    members
+        The values that count in classes, and in modules that are passed on as values.
+    namespaces
+        The variables of these functions, and the attributes of the objects.
+    """
+
+    def __init__(self, roots: Iterable[object], *, has_all_members: bool = False) -> None:
+        self.functions: dict[FunctionType, list[ModuleValue]] = {}
+        self.members: dict[tuple[type | ModuleType, str], object] = {}
+        self.namespaces: list[Mapping[str, object]] = []
+        self._has_all_members = has_all_members
+        self._is_called: dict[type, bool] = {}
+        self._modules: list[ModuleType] = []
+        self._words: set[str] = set()
+        self._left_count = _OBJECTS_MAX
+        waiting, seen = deque(roots), dict[int, object]()
+        while waiting:
+            value = waiting.popleft()
+            if type(value) not in ATOMS and id(value) not in seen:
+                seen[id(value)] = value
+                waiting += self._visit(value)
+            if not waiting:
+                waiting += self._new_members()
+
+    def _visit(self, value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
+        kind = type(value)
+        if kind is FunctionType:
+            is_of_user = is_own(value.__globals__.get("__name__"))
+            return self._visit_function(value) if is_of_user else own_parts(value)
+        if kind in PARTS_OF and kind not in (tuple, frozenset):
+            return PARTS_OF[kind](value)
+        if issubclass(kind, type):
+            self._is_called[value] = True
+        elif kind is ModuleType and is_own(value.__name__):
+            self._modules.append(value)
+        else:
+            self._is_called.setdefault(kind, False)
+            self._left_count -= 1
+            if self._left_count >= 0:
+                self.namespaces.append(attributes := attributes_of(value))
+                return [*attributes.values(), *items_of(value)]
+        return ()
+
+    def _visit_function(self, function: FunctionType) -> Iterator[object]:
+        words = facts_of(function.__code__).words
+        self._words |= words
+        self.namespaces.append(variables := variables_of(function) | values_of(function))
+        named = self.functions[function] = [*named_in(function, frozenset())]
+        values: list[Any] = [*variables.values(), *(each.value for each in named)]
+        for value in values:
+            if issubclass(type(value), type) and _only_mentions(function, value):
+                self._is_called.setdefault(value, False)
+            elif type(value) is not ModuleType or words.isdisjoint(vars(value)):
+                yield value
+
+    def _new_members(self) -> list[object]:
+        found: dict[tuple[type | ModuleType, str], object] = {
+            (module, name): vars(module)[name]
+            for module in self._modules
+            for name in self._words & vars(module).keys()
+        }
+        for kind in self._is_called:
+            found.update(self._members_of(kind))
+        new = [value for key, value in found.items() if key not in self.members]
+        self.members |= found
+        return new
+
+    def _members_of(self, kind: type) -> Iterator[tuple[tuple[type, str], object]]:
+        own = [base for base in kind.__mro__ if is_own(base.__module__)]
+        others = {str(k.__module__).partition(".")[0] for k in kind.__mro__ if k not in own}
+        extends_library = not others <= sys.stdlib_module_names
+        for base in own:
+            # Constructors usually stand first, and a warning should rather name a method.
+            for name, member in reversed(attributes_of_class(base).items()):
+                if name in _CONSTRUCTORS:  # that of an existing object has run in the program
+                    counts = self._is_called[kind]
+                else:
+                    is_implicit = name.endswith("__") and name != "__repr__"
+                    counts = extends_library or is_implicit or name in self._words
+                if counts or self._has_all_members:
+                    yield (base, name), member
+
+
+def _only_mentions(function: FunctionType, kind: type) -> bool:
+    """Return whether a method does not call its class, as in ``isinstance(other, Point)``."""
+    if not function.__qualname__.startswith(f"{kind.__qualname__}."):
+        return False
+    code = function.__code__
+    lines = (linecache.getline(code.co_filename, line) for *_, line in code.co_lines() if line)
+    return not any(f"{kind.__name__}(" in each for each in lines)
+
+
+def items_of(value: Any) -> list[object]:  # noqa: ANN401 - any object
+    """Return the first items of a container, or values of a dict."""
+    if issubclass(type(value), dict):
+        return [*islice(dict.values(value), _ITEMS_MAX)]
+    return [*islice(value, _ITEMS_MAX)] if type(value) in (list, tuple, set, frozenset) else []
