@@ -90,7 +90,9 @@ def test_cells_show_what_engines_do_and_stop_them(lab: Lab, tmp_path: Path) -> N
     lab.page.keep_picture("lab-running")
     (tmp_path / "go").touch()
     lab.wait_idle()
-    assert "steps: 100%" in lab.output(bars)
+    # The page may draw an update after the kernel has become idle.
+    lab.page.wait_for("!notebook.node.innerText.includes('50%')")
+    lab.wait_for(bars, "steps: 100%")
     assert "50%" not in lab.output(bars)
 
     lab.run(slider)
