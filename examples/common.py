@@ -7,9 +7,11 @@ file.
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -22,6 +24,7 @@ import parallelz
 from parallelz import AsyncResult, Client, Cluster, ParallelzError
 
 FAILED, INTERRUPTED = 1, 128 + signal.SIGINT
+REPEAT_S = 1.0  # signals within this time count as one
 RESOLUTION_DPI = 130
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 
@@ -116,7 +119,7 @@ def _own_cluster(engine_count: int | None, options: dict[str, Any]) -> Iterator[
                 yield rc
             finally:
                 # A second Ctrl-C would interrupt what the first one has begun to stop.
-                signal.signal(signal.SIGINT, signal.SIG_IGN)
+                signal.signal(signal.SIGINT, lambda *_: None)
     finally:
         signal.signal(signal.SIGINT, handler)
 
@@ -198,10 +201,21 @@ def run(main: Callable[[], None]) -> None:
     Ctrl-C, SIGTERM and errors of the cluster end it with a single line of text, and stop
     everything that it has started.
     """
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    interrupted_s = -math.inf
+
+    def interrupt(signum: int, frame: object) -> None:
+        nonlocal interrupted_s
+        # Wrappers such as `timeout` repeat a signal at once, which would skip the clean-up.
+        if time.monotonic() - interrupted_s > REPEAT_S:
+            interrupted_s = time.monotonic()
+            raise KeyboardInterrupt
+
+    signal.signal(signal.SIGINT, interrupt)
+    signal.signal(signal.SIGTERM, interrupt)
     try:
         main()
     except KeyboardInterrupt:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
         print("\ninterrupted; everything that it started has ended", file=sys.stderr)
         sys.exit(INTERRUPTED)
     except (ParallelzError, TimeoutError) as error:

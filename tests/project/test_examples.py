@@ -8,12 +8,14 @@ from __future__ import annotations
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
 import psutil
 import pytest
 from helpers_examples import (
+    EXAMPLES,
     TIMEOUT_S,
     assert_is_picture,
     command,
@@ -142,6 +144,28 @@ def test_a_running_cluster_is_used_and_left_as_it_was(tmp_path: Path) -> None:
         assert len(rc.hub_history()) > 0
 
 
+REPEATED_SIGNAL = """\
+import signal
+import common
+
+def main():
+    try:
+        signal.raise_signal(signal.SIGINT)
+    finally:
+        signal.raise_signal(signal.SIGINT)
+        print("cleaned up")
+
+common.run(main)
+"""
+
+
+def test_a_repeated_signal_does_not_skip_the_clean_up() -> None:
+    ended = subprocess.run(
+        [sys.executable, "-c", REPEATED_SIGNAL], cwd=EXAMPLES, capture_output=True, text=True
+    )
+    assert (ended.returncode, ended.stdout) == (128 + signal.SIGINT, "cleaned up\n")
+
+
 @pytest.mark.parametrize("interrupt_count", extended(1, 3))
 def test_an_interrupt_leaves_nothing(tmp_path: Path, interrupt_count: int) -> None:
     process = subprocess.Popen(
@@ -157,7 +181,7 @@ def test_an_interrupt_leaves_nothing(tmp_path: Path, interrupt_count: int) -> No
         for _ in range(interrupt_count):
             press_ctrl_c(process)
         _, said = process.communicate(timeout=TIMEOUT_S)
-    assert process.returncode == 128 + signal.SIGINT
+    assert process.returncode == 128 + signal.SIGINT, said
     assert said.strip() == "interrupted; everything that it started has ended"
     # Whatever belongs to such a cluster has the path of its profile among its arguments.
     left = [p.info["cmdline"] for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"]]
