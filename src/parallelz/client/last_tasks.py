@@ -58,13 +58,19 @@ class LastTasks(msgspec.Struct):
             with contextlib.suppress(ClientClosed, ClusterError):
                 if connection.wait(partial(not_, connection.ledger.awaited), STEP_S):
                     continue
-                connection.why_stuck = ask_state(connection, str, "stuck")
-                engine_count = len(connection.ledger.engines)
-                if self.may_get_engines(engine_count):
-                    return False
-                if engine_count and not connection.why_stuck:
+                if self._may_run(connection):
                     return False
         return True
+
+    def _may_run(self, connection: Connection) -> bool:
+        """Return False only if it is certain that no unfinished task of a client can run."""
+        engines = connection.ledger.engines  # which is replaced when one joins or leaves
+        connection.why_stuck = ask_state(connection, str, "stuck")
+        may_get_engines = self.may_get_engines(len(engines))
+        if connection.ledger.engines is not engines:  # both answers may be out of date
+            connection.why_stuck = ""
+            return True
+        return may_get_engines or bool(engines and not connection.why_stuck)
 
     def _notify(self) -> None:
         if time.monotonic() >= self.notice_s:

@@ -6,6 +6,7 @@ import contextlib
 import operator
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ import pytest
 from helpers_launchers import TIMEOUT_S, wait_until
 
 from parallelz import Client, Cluster, ClusterError, EngineError
+from parallelz.client import last_tasks
+from parallelz.client.wire.queries import ask_state
 
 SUBMIT_AND_LEAVE = """\
 import sys
@@ -33,6 +36,22 @@ def test_engines_come_for_each_wave_of_tasks_and_the_block_waits(tmp_path: Path)
         wait_until(rc, lambda: not rc.ids)
         last = view.apply_async(abs, -1)
     assert last.get(0) == 1
+
+
+@pytest.mark.filterwarnings("ignore:the cluster waits")
+def test_the_block_waits_for_an_engine_that_joins_just_after_none_was_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def answer_late(*question: Any) -> str:
+        answer = ask_state(*question)
+        rc.wait_for_engines(1, timeout=TIMEOUT_S)
+        return answer
+
+    monkeypatch.setattr(last_tasks, "ask_state", answer_late)
+    monkeypatch.setattr(last_tasks, "STEP_S", 0.01)
+    with Cluster(n=0, n_max=1, profile_dir=tmp_path) as rc:
+        result = rc.load_balanced_view().apply_async(time.sleep, 0.5)
+    assert result.successful()
 
 
 @pytest.mark.filterwarnings("ignore:your program has changed")
