@@ -158,6 +158,12 @@ def postgres_server(own_temporary_directory: None) -> Iterator[PostgresServer]:
         yield server
 
 
+@pytest.fixture
+def notices_are_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep clients from logging a notice because the test is slow to wait for its result."""
+    monkeypatch.setattr("parallelz.client.wire.pump.NOTICE_DELAY_S", 600.0)
+
+
 class EarlyFailures:
     """Names a failure at once, because the full report may come many minutes later."""
 

@@ -166,10 +166,10 @@ def test_a_job_that_cannot_write_its_log_names_the_profile(here: dict[str, Any])
 
 
 @pytest.mark.parametrize("launcher", ["slurm", "ssh"])
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_a_failing_setup_of_a_controller_is_reported(
-    centre: Centre, here: dict[str, Any], launcher: str, monkeypatch: pytest.MonkeyPatch
+    centre: Centre, here: dict[str, Any], launcher: str
 ) -> None:
-    monkeypatch.setattr("parallelz.client.wire.pump.NOTICE_DELAY_S", 600.0)  # not logged
     options = {"setup": "no-such-program\ntrue"} | ({"host": HOST} if launcher == "ssh" else {})
     cluster = Cluster(
         profile_dir=here["profile_dir"],
@@ -179,7 +179,8 @@ def test_a_failing_setup_of_a_controller_is_reported(
     cluster.start_controller_sync()
     try:
         said = "the controller runs although setup failed.*no-such-program"
-        with pytest.warns(ClusterWarning, match=said), cluster.connect_client_sync() as rc:
+        with pytest.warns(ClusterWarning, match=said), cluster.connect_client_sync() as rc:  # noqa: PT031
             rc.queue_status()
+            rc.connection.pump.warn()  # a notice that comes with the reply is still pending
     finally:
         cluster.stop_cluster_sync()

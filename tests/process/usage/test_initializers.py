@@ -153,10 +153,8 @@ def test_an_initializer_that_fails_everywhere_is_not_added(own, main, tmp_path):
     assert own[:].apply_sync(abs, -1) == [1, 1]
 
 
-def test_an_engine_whose_initializer_fails_runs_no_tasks_of_that_client(
-    fresh, main, tmp_path, monkeypatch
-):
-    monkeypatch.setattr("parallelz.client.wire.pump.NOTICE_DELAY_S", TIMEOUT_S)  # not logged
+@pytest.mark.usefixtures("notices_are_warnings")
+def test_an_engine_whose_initializer_fails_runs_no_tasks_of_that_client(fresh, main, tmp_path):
     broken, gate = tmp_path / "broken", tmp_path / "gate"
     fresh.add_initializer(main.fail_if, broken)
     broken.touch()

@@ -12,7 +12,6 @@ import pytest
 
 from parallelz import Client, Cluster, CorrectnessWarning, PerformanceWarning
 from parallelz.client.cache import surroundings
-from parallelz.client.wire import pump
 
 pytestmark = pytest.mark.process
 
@@ -88,6 +87,7 @@ def evaluated(source, **names):
         "dv.map_sync(lambda g: g.read(), [gauging.Gauge()] * 3)[0]",
     ],
 )
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_one_warning_names_both_versions_of_a_used_package(client, call):
     views = {"lv": client.load_balanced_view([0]), "dv": client[:1]}
     assert client[0].apply_sync(abs, -1) == 1  # without a warning
@@ -120,6 +120,7 @@ def test_the_cache_keeps_the_results_of_each_version_apart(client, tmp_path):
 
 
 @pytest.mark.filterwarnings(f"ignore:.*{DIFFERENCE}")
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_nothing_is_stored_after_an_upgrade_under_a_running_engine(client, folders, tmp_path):
     client[0].apply_sync(int)  # an engine looks when it turns to another function
     old = folders[1] / "gauging-1.0.dist-info"
@@ -132,11 +133,11 @@ def test_nothing_is_stored_after_an_upgrade_under_a_running_engine(client, folde
 
 
 @pytest.mark.filterwarnings(f"ignore:.*{DIFFERENCE}")
-def test_a_hit_before_the_first_engine_warns(client, folders, tmp_path, monkeypatch):
+@pytest.mark.usefixtures("notices_are_warnings")
+def test_a_hit_before_the_first_engine_warns(client, folders, tmp_path):
     folder = tmp_path / "cache"
     assert cached(client, [1], folder) == (20, 0)
     with empty_cluster(tmp_path / "profile") as (late, rc):
-        monkeypatch.setattr(pump, "NOTICE_DELAY_S", 600.0)  # or the warning may be logged
         with pytest.warns(CorrectnessWarning, match="no engine has joined yet"):
             assert cached(rc, None, folder) == (20, 1)
         start_engine(late, folders[1])

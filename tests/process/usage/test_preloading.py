@@ -109,6 +109,7 @@ def test_variables_that_are_set_after_the_import(new_cluster):
             rc[0].apply_sync(lambda: os.environ.update(NPY_DISABLE_CPU_FEATURES="AVX2"))
 
 
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_a_path_to_another_copy_of_a_library_warns(new_cluster, tmp_path):
     changes = {
         "restored": "sys.path.insert(0, folder); import numpy; sys.path.pop(0)",

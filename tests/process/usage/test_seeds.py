@@ -233,6 +233,7 @@ def test_the_order_in_which_the_client_has_a_set_does_not_count(lv):
 @pytest.mark.parametrize(
     "made", ["np.random.default_rng()", "np.random.RandomState()", "random.Random()"]
 )
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_a_generator_without_a_seed_gives_one_warning(rc, made):
     with Client(rc.connection.origin) as client, warnings.catch_warnings(record=True) as given:
         warnings.simplefilter("always")
