@@ -21,8 +21,8 @@ import importlib
 from parallelz.compat import moved_modules
 from parallelz.system.python.joblib_hook import register_with_joblib
 
-__version__ = "0.5.0"
-version_info = (0, 5, 0)
+__version__ = "0.6.0"
+version_info = (0, 6, 0)
 
 
 _HOMES = {
