@@ -26,8 +26,8 @@ def is_interactive() -> bool:
 
 def name_of_cell(file: str) -> str:
     """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are."""
-    shell = running_shell()
-    cell = None if shell is None else shell.compile.format_code_name(file)
+    compiler = getattr(running_shell(), "compile", None)
+    cell = getattr(compiler, "format_code_name", lambda _: None)(file)  # not in IPython 7
     return " ".join(cell) if cell else file
 
 

@@ -5,19 +5,17 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from IPython.core.completer import (
-    CompletionContext,
-    SimpleCompletion,
-    SimpleMatcherResult,
-    context_matcher,
-)
+from IPython.core import completer
 from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
 
 from parallelz.client.views.direct import DirectView, ask_first_engine
 from parallelz.errors import ParallelzError
+
+if TYPE_CHECKING:
+    from IPython.core.completer import CompletionContext
 
 _KEY_OF_ENGINES = re.compile(r"""(?<![\w.])(\w+)\[([^"']+?)\]\[["'](\w*)$""")
 
@@ -86,6 +84,10 @@ def _view_of(client: Any, index: str) -> DirectView | None:  # noqa: ANN401 - an
 def _set_matcher(
     shell: InteractiveShell, identifier: str, complete: Callable[[CompletionContext], _Found]
 ) -> None:
+    if not hasattr(completer, "context_matcher"):  # IPython 7, which Colab has
+        return
+    from IPython.core.completer import SimpleCompletion, SimpleMatcherResult, context_matcher
+
     @context_matcher(identifier=identifier)  # type: ignore[untyped-decorator]
     def match(context: CompletionContext) -> SimpleMatcherResult:
         fragment, texts = complete(context) or ("", [])

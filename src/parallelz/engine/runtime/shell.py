@@ -88,7 +88,8 @@ class RecentCells(CachingCompiler):
     def cache(self, transformed_code: str, number: int = 0, raw_code: str | None = None) -> str:
         """Return the file name of a cell and keep its source lines."""
         name = super().cache(transformed_code, number, raw_code)
-        self._filename_map[name] = self._filename_map.pop(name)  # moves it to the end
+        vars(self).setdefault("_filename_map", {}).pop(name, None)  # IPython 7 has none
+        self._filename_map[name] = number  # at the end
         if len(self._filename_map) > CELLS_COUNT_MAX:
             oldest = next(iter(self._filename_map))
             del self._filename_map[oldest]
