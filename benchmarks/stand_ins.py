@@ -128,7 +128,7 @@ class StandIns:
 def stand_ins(count: int) -> Iterator[StandIns]:
     """Start a controller that listens on the loopback address, and `count` stand-ins."""
     context, hosts = multiprocessing.get_context("spawn"), []
-    cluster = parallelz.Cluster(controller_ip="127.0.0.1")
+    cluster = parallelz.Cluster(n=count, controller_ip="127.0.0.1")
     with contextlib.ExitStack() as processes, contextlib.ExitStack() as stack:
         stack.callback(cluster.stop_cluster_sync)
         cluster.start_controller_sync()

@@ -27,7 +27,11 @@ from parallelz.errors import ClusterError
 from parallelz.ipython_shell import is_interactive
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts
-from parallelz.launch.config.options import ClusterConfig, launcher_options_for
+from parallelz.launch.config.options import (
+    ClusterConfig,
+    launcher_options_for,
+    with_heartbeat_for,
+)
 from parallelz.launch.engine_sets import EngineSets, check_request, default_count, with_room_for
 from parallelz.launch.launcher import (
     EngineSet,
@@ -123,6 +127,7 @@ class LocalControl:
         `first_count` is the number of engines of `start_cluster`, if that was called.
         """
         self.attach(facts)
+        self._fit_heartbeat(first_count)
         if self._controller is not None:
             self._controller = self._controller.adopted(
                 self.config.controller, self._changing_facts
@@ -219,6 +224,7 @@ class LocalControl:
             from parallelz.cluster.scaling.autoscaler import check_jobs
 
             check_jobs(self._sample_set())
+        self._fit_heartbeat(count)
         controller = self._launch_controller()
         if controller.makes_files:
             controller.wait_ready(self.engine_timeout)
@@ -234,6 +240,7 @@ class LocalControl:
 
     def start_controller(self) -> None:
         """Start the controller. After a failure, the caller must stop the rest."""
+        self._fit_heartbeat(self.n)
         self._launch_controller().wait_ready(self.engine_timeout)
 
     def start_engines(
@@ -373,6 +380,9 @@ class LocalControl:
         if any(each.get(name) for each in chosen for name in ("python", "setup", "image")):
             return True
         return False if chosen and self._engine_sets.are_all_own else None
+
+    def _fit_heartbeat(self, count: int | None) -> None:
+        self.config = with_heartbeat_for(self.config, max(count or 0, self._count_max or 0))
 
     def _launch_controller(self) -> LaunchedController:
         if self._controller is not None:

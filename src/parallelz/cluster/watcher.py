@@ -45,7 +45,6 @@ ANSWER_PERIOD_S = 1.0  # how often the caller of a slow method gets warnings
 END_CHECK_PERIOD_S = 0.2
 UNCLAIMED_S = 120.0  # how long to wait for a caller while there is no cluster
 KEPT_COUNT_MAX = 1000  # of replies
-HEARTBEAT_TIMEOUT_S = 30.0  # on a slow line, heartbeats wait behind megabytes of data
 _STARTS = ("start_cluster", "start_controller")
 _QUESTIONS = ("engine_count", "may_get_engines", "to_dict", "wait_for_engines")
 
@@ -117,7 +116,6 @@ class Watcher:
             directory if arguments["load_profile"] else None, given=arguments["config"] or {}
         )
         if arguments["host"]:
-            configured.setdefault("Heartbeat", {}).setdefault("timeout_s", HEARTBEAT_TIMEOUT_S)
             # Paths in both are relative to the directory in which the login began. Some sites
             # hide it from jobs.
             setup = arguments["setup"]
