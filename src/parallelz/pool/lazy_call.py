@@ -24,11 +24,13 @@ from typing import (
 )
 
 from parallelz.client.maps.arguments import length_of
+from parallelz.client.maps.backlog import Backlog
 from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.errors import ParallelzError
 from parallelz.pitfalls.linter import check_results
 from parallelz.pool.map_call import MapCall, RareOptions
@@ -159,8 +161,8 @@ def imap(
 
     The keywords, random numbers and cache entries are those of `map`. An error is raised in
     place of its result, and ends the iteration. The workers end with the loop, also after
-    ``break``. If you keep the iterator in a variable, use it in a ``with`` block, or call its
-    ``close()``.
+    ``break``, or with the last result if the input has a length. If you keep the iterator in a
+    variable and may stop early, use it in a ``with`` block, or call its ``close()``.
 
     This call captures the globals of `f`, so tasks do not see what the loop changes later. Each
     item is captured when it is read. Workers that are forks hold the files and pipes that were
@@ -170,6 +172,7 @@ def imap(
     ----------
     *sequences
         They may be endless. They are read while you take results, a few tasks per worker ahead.
+        Behind a slow item, the other workers go on until 64 MiB of items and results wait.
     ordered
         False: yield results as they finish, so that a slow item does not hold up the others.
     """
@@ -206,6 +209,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
         if call.strict:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
+    last: list[object] = []  # `zip` never asks further, so the workers end before it comes
     with Placement(call, count).workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
         with defining_for_loop():
@@ -218,6 +222,13 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
                 strict=bool(call.strict),
             )
         shown.callback(_close, results, workers)
+        if is_ordered:
+            backlog = Backlog(
+                workers.view.__len__,
+                counts_items=not are_in_memory(call.sequences),
+                ends_at_error=not call.return_exceptions,
+            )
+            results._pass_slow_items(backlog)
         bar = None
         if call.progress:
             from parallelz.client.results.progress import Bar
@@ -229,12 +240,16 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
         with suppress(GeneratorExit):  # leaving the loop is no error
             yield from _hand_over(None, workers)
             has_values = False
-            for value in _values(call, results, workers):
+            for number, value in enumerate(_values(call, results, workers), 1):
                 has_values |= value is not None
                 display.count_result()
-                yield from _hand_over(with_writable_arrays(value), workers)
+                if number == count and results._is_exhausted():
+                    last.append(with_writable_arrays(value))
+                else:
+                    yield from _hand_over(with_writable_arrays(value), workers)
             if not has_values:
                 check_results(call.f, [])
+    yield from last
 
 
 def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterator[object]:

@@ -4,7 +4,8 @@ A `Feed` reads the input and submits it in groups, and each `Group` reads the re
 tasks. Three fronts decide when to read and what an error does. Each has its own window of
 tasks, because a task leaves it at a different time:
 
-* `LazyMapIterator` counts a task until its result is taken, which limits memory.
+* `LazyMapIterator` counts a task until its result is taken, which limits memory. For
+  `parallelz.imap`, a `Backlog` lets it go further behind a slow item.
 * `view_pool.jobs.PoolIterator` counts it until it finishes, because a pool runs all tasks
   even if nobody takes a result.
 * `executors.executor.ExecutorMaps` counts it until its result is taken, but tracks it until it
@@ -22,6 +23,7 @@ from functools import partial
 from itertools import islice, repeat
 from typing import Literal, Self, SupportsIndex, TypeVar
 
+from parallelz.client.maps.backlog import Backlog
 from parallelz.client.maps.partition import (
     check_chunksize,
     chunk_call,
@@ -245,6 +247,7 @@ class LazyMapIterator(ResultIterator):
         self._echo = OutputEcho(has_headings=True)
         self._wait: Callable[[Callable[[], bool]], object] = connection.wait
         self._show: Show = self._echo.add
+        self._backlog: Backlog | None = None
         self._read_ahead()
         if not self._pending:
             self._raise_error()
@@ -317,6 +320,17 @@ class LazyMapIterator(ResultIterator):
         """Wait for results, and show the output of their tasks, with these functions."""
         self._wait, self._show = wait, show
 
+    def _pass_slow_items(self, backlog: Backlog) -> None:
+        """Read beyond the limit while waiting for a result, as far as `backlog` allows."""
+        self._backlog = backlog
+        for number, (group, place) in self._pending.items():
+            backlog.add(number, (group.submission, place))
+
+    def _is_exhausted(self) -> bool:
+        """Return whether no result or error follows. This may read the input."""
+        self._read_ahead()
+        return not (self._items or self._pending) and self._error is None
+
     def _unfinished(self) -> Iterator[tuple[TaskRef, range]]:
         """Yield the tasks that have not ended, each with the numbers of its items."""
         for group, place in self._pending.values():
@@ -341,6 +355,7 @@ class LazyMapIterator(ResultIterator):
         for group, _ in self._pending.values():
             group.submission.mark_failures_seen()  # nobody needs its result any more
         self._pending.clear()
+        self._backlog = None
         self._items = []
         self._error = None
         self._echo.finish()
@@ -378,6 +393,8 @@ class LazyMapIterator(ResultIterator):
             self._step = max(self._step / 2, 1.0)
         for place in places:
             self._pending[first + place] = (group, place)
+            if self._backlog is not None:
+                self._backlog.add(first + place, (group.submission, place))
         if not self._is_ordered:
             group.submission.watch(lambda place: self._arrived.append(first + place))
             ended = filter(group.submission.has_ended, places)
@@ -403,14 +420,25 @@ class LazyMapIterator(ResultIterator):
     def _next_number(self) -> int:
         return next(iter(self._pending)) if self._is_ordered else self._arrived[0]
 
+    def _wait_for_next(self) -> None:
+        backlog = self._backlog
+        while not self._has_next():
+            if backlog is None or self._feed is None:
+                self._wait(self._has_next)
+                continue
+            self._wait(lambda: self._has_next() or backlog.wants_more())
+            if not self._has_next():
+                backlog.measure()
+                if backlog.wants_more():
+                    self._read(self._feed, int(self._step))
+
     def _take_next(self, *, is_argument: bool) -> None:
         """Wait for the next result and unpack its items, or raise its error.
 
         If Ctrl-C interrupts the unpickling, the result stays for the next call. As an argument,
         a result stays on its host, and an error fails only the task that gets it.
         """
-        if not self._has_next():
-            self._wait(self._has_next)
+        self._wait_for_next()
         number = self._next_number()
         group, place = self._pending[number]
         if self._at_result is not None:
@@ -431,6 +459,8 @@ class LazyMapIterator(ResultIterator):
                 warn_unless_here(self._connection, task)
             items = group.items(place, self._show)
         del self._pending[number]
+        if self._backlog is not None:
+            self._backlog.remove(number)
         if not isinstance(items, Failed):
             self._items = items[::-1]
             return

@@ -51,11 +51,15 @@ class LoopDisplay:
         stopped = self._connection.debuggers.stopped
         if self._bar is not None and self._is_terminal:
             self._bar.show()
-        while not self._connection.wait(is_done, PERIOD_S):
+        has_ended = False
+        while not has_ended:  # behind a slow item, many short waits follow each other
+            has_ended = self._connection.wait(is_done, PERIOD_S)
             self._update_if_due()
             if stopped and self._may_debug:
                 with footer.hidden():
                     self._may_debug = debug_stopped(self._connection, self._show_running)
+        if self._bar is not None:
+            self._bar.hide()  # the input may print, too
 
     def _update_if_due(self) -> None:
         if time.monotonic() >= self._due_s:

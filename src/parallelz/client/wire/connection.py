@@ -354,8 +354,10 @@ class Connection:
             self.definitions.versions.note_arguments(definition.name, call)
         data: bytes | SharedBuffer | None = dump_simple_call(call)
         buffers, found = NO_BUFFERS, None
+        nbytes = len(data) if type(data) is bytes else 0
         if data is None:
             definition, payload, found = self._pickled(function, definition, call)
+            nbytes = payload.nbytes
             packed = self._packed(payload) if payload.buffers and found is None else None
             data, buffers = self._placed(payload) if packed is None else (packed, NO_BUFFERS)
             if found is not None:
@@ -367,6 +369,7 @@ class Connection:
         submission = Submission(
             self.session_id, -1, unix_now_s(), None, options, definition.name
         )
+        submission.argument_bytes = nbytes
         if found is not None:
             submission.inputs = {0: found.holds}
         if buffers or not self._registration.add(submission, definition.digest, data):

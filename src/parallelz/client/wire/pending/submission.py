@@ -201,6 +201,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         output. They run in the thread that receives messages, so they must be quick.
     is_stored
         Whether its results or its function were stored, perhaps with another program's classes.
+    argument_bytes
+        The size of the pickled arguments of a single balanced task.
     """
 
     session_id: SessionId
@@ -222,6 +224,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     live_watchers: tuple[Callable[[int], None], ...] = ()
     holds: dict[int | None, list[None]] | None = None
     is_stored: bool = False
+    argument_bytes: int = 0
 
     def with_tasks(self, count: int) -> Submission:
         """Return this submission after giving it another number of tasks than one."""

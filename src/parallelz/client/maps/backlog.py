@@ -1,0 +1,73 @@
+"""Decides how far an ordered `parallelz.imap` goes on while it waits for a slow item."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from parallelz.client.results.held import buffer_bytes
+from parallelz.client.results.task_group import TaskRef
+
+BYTES_MAX = 64 * 1024 * 1024
+TASKS_PER_ENGINE_MAX = 1000
+UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
+
+
+class Backlog:
+    """The tasks whose results the loop has not taken, and the memory of the finished ones.
+
+    Parameters
+    ----------
+    counts_items
+        Whether items take memory because they have been read. The program may hold each until
+        its result comes, as `itertools.tee` does.
+    ends_at_error
+        Whether the items after a failed one are needless.
+    """
+
+    def __init__(
+        self, count_engines: Callable[[], int], *, counts_items: bool, ends_at_error: bool
+    ) -> None:
+        self._count_engines = count_engines
+        self._engine_count = max(count_engines(), 1)
+        self._counts_items, self._ends_at_error = counts_items, ends_at_error
+        self._unmeasured: dict[int, TaskRef] = {}
+        self._sizes: dict[int, int] = {}
+        self._nbytes = 0
+        self._has_failed = False
+
+    def add(self, number: int, task: TaskRef) -> None:
+        """Note a task that has been submitted."""
+        self._unmeasured[number] = task
+
+    def remove(self, number: int) -> None:
+        """Forget a task whose result has been taken."""
+        self._unmeasured.pop(number, None)
+        self._nbytes -= self._sizes.pop(number, 0)
+
+    def measure(self) -> None:
+        """Add up the sizes of the tasks that have ended since the last call."""
+        self._engine_count = max(self._count_engines(), 1)
+        for number, (submission, place) in [*self._unmeasured.items()]:
+            if (answer := submission.answers[place]) is None:
+                continue
+            nbytes = len(answer.data) + buffer_bytes(self._unmeasured.pop(number))
+            if answer.outputs is not None:
+                nbytes += len(msgspec.msgpack.encode(answer.outputs))
+            if self._counts_items:
+                nbytes += submission.argument_bytes
+            self._sizes[number] = nbytes
+            self._nbytes += nbytes
+            self._has_failed |= answer.status != "ok"
+
+    def wants_more(self) -> bool:
+        """Return whether engines are about to idle, and the last `measure` has left room."""
+        engine_count = self._engine_count  # because any thread may ask
+        is_full = (
+            self._nbytes >= BYTES_MAX or len(self._sizes) >= TASKS_PER_ENGINE_MAX * engine_count
+        )
+        if is_full or (self._has_failed and self._ends_at_error):
+            return False
+        unfinished = sum(each.is_pending(place) for each, place in self._unmeasured.values())
+        return unfinished < UNFINISHED_PER_ENGINE * engine_count
