@@ -82,6 +82,7 @@ _HOMES = {
     "delete_saved": "parallelz.client.saved.reading",
     "depend": "parallelz.serialize.conditions",
     "dependent": "parallelz.serialize.conditions",
+    "finished_results": "parallelz.pool.finished",
     "imap": "parallelz.pool.lazy_call",
     "interactive": "parallelz.serialize.conditions",
     "load": "parallelz.client.saved.reading",

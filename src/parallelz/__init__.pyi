@@ -48,6 +48,7 @@ from parallelz.errors import (
 from parallelz.pool import Pool
 from parallelz.pool.blocks import using as using
 from parallelz.pool.executor import ProcessPoolExecutor
+from parallelz.pool.finished import finished_results
 from parallelz.pool.lazy_call import imap as imap
 from parallelz.pool.one_call import map as map
 from parallelz.serialize.conditions import depend, dependent, interactive, require
@@ -127,6 +128,7 @@ __all__ = [
     "delete_saved",
     "depend",
     "dependent",
+    "finished_results",
     "interactive",
     "load",
     "parallel",

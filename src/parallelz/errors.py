@@ -56,6 +56,10 @@ GROUP_WIDTH = 15
 class ParallelzError(Exception):
     """Base class of every error that parallelz raises on purpose."""
 
+    # Only an error that has stopped `parallelz.map` has these.
+    results: dict[int, Any]
+    parallelz_results: dict[int, Any]
+
     def _render_traceback_(self) -> list[str]:
         """Return the traceback for IPython."""
         return rendered_traceback(self)

@@ -1,4 +1,4 @@
-"""Completes the exception that ends a map: where the work stood, and what had finished."""
+"""Completes the exception that ends a map with where the work stood."""
 
 from __future__ import annotations
 
@@ -16,8 +16,7 @@ from parallelz.ids import parse_task_id
 from parallelz.pool.workers import Workers
 from parallelz.protocol.answers import EngineLoad, Overview
 from parallelz.protocol.messages import AskState
-from parallelz.protocol.safe_strings import arguments_text, counted, printable, span_text
-from parallelz.system.python.lending import is_on_engine
+from parallelz.protocol.safe_strings import arguments_text, printable, span_text
 
 ANSWER_TIMEOUT_S = 0.3
 """For each of controller, engine and supervisor, so that Ctrl-C takes less than a second."""
@@ -36,7 +35,7 @@ def end_map(
     items = cast("Sequence[Sequence[object]]", sequences if are_in_memory(sequences) else ())
     try:
         if isinstance(error, KeyboardInterrupt):
-            # A second Ctrl-C only ends the look.
+            # A further Ctrl-C only ends the look.
             with contextlib.suppress(KeyboardInterrupt, ParallelzError):
                 _note_longest(error, workers.connection, unfinished, items)
         elif isinstance(error, ParallelzError) and items:
@@ -45,22 +44,6 @@ def end_map(
         if any(unfinished()) and not isinstance(error, ClusterError):
             workers.cancel(task for task, _ in unfinished())
             note_cancellation(error)
-
-
-def add_results(error: BaseException, results: dict[int, object]) -> None:
-    """Give an exception the finished results, without hiding an attribute of its own."""
-    attributes, name = vars(error), "parallelz_results"
-    # An error of a nested map comes with the results of that one.
-    is_nested = name in attributes and attributes.get("results") is attributes[name]
-    attributes[name] = results
-    if is_nested or not ("results" in attributes or hasattr(type(error), "results")):
-        name = "results"
-        attributes[name] = results
-    if results and not is_on_engine():
-        error.add_note(
-            f"{counted(len(results), 'result')} had finished, which this exception has as a"
-            f" dict, by item number: error.{name}, or at a prompt sys.last_value.{name}"
-        )
 
 
 def _note_longest(

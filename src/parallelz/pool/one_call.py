@@ -25,13 +25,16 @@ from parallelz.client.maps.arguments import read_strictly
 from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.client.results.output.display import write_safely
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.pitfalls.linter import check_results, watching_variables
+from parallelz.pool.finished import add_results, keep_for_prompt
 from parallelz.pool.map_call import MapCall, RareOptions
-from parallelz.pool.map_errors import add_results, end_map
+from parallelz.pool.map_errors import end_map
 from parallelz.pool.placement import CacheMiss, Placement
 from parallelz.pool.workers import Workers
+from parallelz.system.signals.one_interrupt import surviving_one_interrupt
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
@@ -132,7 +135,8 @@ def map(
 
     The first error ends the map at once, and names its item. Ctrl-C shows the item that has run
     longest. Either exception has ``results``, a dict of the finished results by the numbers of
-    their items. If your exception has that attribute itself, use ``parallelz_results``.
+    their items. If your exception has that attribute itself, use ``parallelz_results``. In a
+    notebook or at a prompt, call `finished_results`.
 
     Parameters
     ----------
@@ -230,14 +234,22 @@ def _run(call: MapCall, place: AbstractContextManager[Workers]) -> list[Any]:
                     has_bar=bool(call.progress), label=workers.view.label
                 )
             except BaseException as error:
-                end_map(error, workers, result._unfinished, call.sequences)
-                finished = result._take_finished()
+                with surviving_one_interrupt(_ask_for_patience) as interrupts:
+                    end_map(error, workers, result._unfinished, call.sequences)
+                    finished = result._take_finished()
+                    keep_for_prompt(finished)
                 error.__traceback__ = None  # our frames refer to the pickles
+                if interrupts and not isinstance(error, KeyboardInterrupt):
+                    raise interrupts.pop() from error
                 raise
     except BaseException as error:
         add_results(error, finished or dict(enumerate(values)))
         raise
     return values
+
+
+def _ask_for_patience() -> None:
+    write_safely("stderr", "Collecting the finished results. Interrupt again to drop them.\n")
 
 
 def _read(
