@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import html
 import math
+import os
 import sys
 import textwrap
 import time
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Self, TypeVar
 
@@ -15,6 +17,7 @@ from tqdm.std import tqdm
 from parallelz.client.results.debugger import last_closed_s
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_lines import NotebookLines, TerminalLines, live_lines
+from parallelz.ipython_shell import running_shell
 from parallelz.system.output import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
@@ -24,6 +27,12 @@ LINE_PERIOD_S = 5.0
 """The least time between two lines of a progress bar, where stderr is no terminal."""
 
 SHOW_PERIOD_S = 0.1
+
+LASTING_S = 2.0
+"""In a loop of maps, a bar appears only after this time."""
+
+recent_bars: deque[tuple[str, int]] = deque(maxlen=3)
+"""The label of each, and the number of its notebook cell."""
 
 T = TypeVar("T")
 
@@ -65,6 +74,10 @@ class Bar:
         self._began_s, self._logged_s = time.monotonic(), -math.inf
         self._initial_s = self._began_s  # the rate is measured from then on
         self._logged = (-1, False)  # the count, and whether there was a reason
+        self._is_disabled = os.environ.get("TQDM_DISABLE", "").lower() not in ("", "0", "false")
+        this = label, getattr(running_shell(), "execution_count", 0)
+        self._is_in_loop = bool(label) and recent_bars.count(this) == recent_bars.maxlen
+        recent_bars.append(this)
 
     def __enter__(self) -> Self:
         self.show()
@@ -72,6 +85,8 @@ class Bar:
 
     def __exit__(self, *_: object) -> None:
         self.reason = ""
+        if not self._is_visible():
+            return
         if isinstance(self._lines, NotebookLines):
             self.show()
             return
@@ -80,6 +95,8 @@ class Bar:
 
     def show(self) -> None:
         """Show the current state."""
+        if not self._is_visible():
+            return
         if self._lines is None:
             self._log()
         elif isinstance(self._lines, NotebookLines):
@@ -92,6 +109,11 @@ class Bar:
         """In a terminal, make room for the program's own output until the next `show`."""
         if isinstance(self._lines, TerminalLines):
             self._lines.show([])
+
+    def _is_visible(self) -> bool:
+        if self.has_failed or time.monotonic() - self._began_s >= LASTING_S:
+            self._is_in_loop = False
+        return not (self._is_disabled or self._is_in_loop)
 
     def _log(self) -> None:
         """Write a line if there is news, and ever more rarely, so that a log stays short."""
@@ -135,10 +157,12 @@ class Bar:
         return text
 
     def _html(self) -> str:
+        if not self._total:  # any bar would look full
+            return f"<div>{html.escape(self._text())}</div>"
         return _HTML.format(
             label=html.escape(self._label and f"{self._label}: "),
             done=self.done,
-            total=max(self._total, self.done, 1),
+            total=max(self._total, self.done),
             style="accent-color:#d32f2f" if self.has_failed else "",
             figures=html.escape(self._text(FORMAT.partition("| ")[2])),
             reason=html.escape(self.reason),

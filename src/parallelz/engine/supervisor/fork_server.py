@@ -95,7 +95,7 @@ class ForkServer:
         self._channel: socket.socket | None = None  # None: there is no server
 
     def start(self, plan: Plan, is_wanted: Callable[[], bool]) -> None:
-        """Start a server if there is something to preload, and wait while `is_wanted`.
+        """Start a server if it would save imports, and wait while `is_wanted`.
 
         This process must have no socket or thread yet.
 
@@ -109,16 +109,17 @@ class ForkServer:
         named, libraries = shared_modules(plan.options)
         if named:
             self._try_start(plan, named, libraries, is_wanted)
-        if libraries and self._channel is None and is_wanted():
+        # Without a server, each replacement after a map would be a new Python.
+        if (libraries or plan.options.is_kept) and self._channel is None and is_wanted():
             self._try_start(plan, [], libraries, is_wanted)
 
     def _try_start(
         self, plan: Plan, named: list[str], libraries: list[str], is_wanted: Callable[[], bool]
     ) -> None:
         started_s = time.monotonic()
-        wait_s = math.inf if named else plan.options.libraries_wait_s
+        wait_s = math.inf if named or not libraries else plan.options.libraries_wait_s
         packages = ", ".join(dict.fromkeys(n.partition(".")[0] for n in (*named, *libraries)))
-        logger.info("= preloads %s", packages)
+        logger.info("= preloads %s", packages or "only parallelz")
         try:
             channel = self._fork_server(plan, named, libraries)
         except OSError as error:
