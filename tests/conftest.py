@@ -326,6 +326,10 @@ def nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
     if kept := sys.modules.get("parallelz.pool.kept_cluster"):
         kept.keeper.stop()
         kept.keeper.disown()  # so that each test is like a new script
+    if notice := sys.modules.get("parallelz.pool.start_notice"):
+        notice.start_notice.reset()
+    if progress := sys.modules.get("parallelz.client.results.progress"):
+        progress.recent_bars.clear()
     deadline_s = time.monotonic() + SETTLE_TIMEOUT_S
     while left := list(
         filter(None, (_description(each, before) for each in _left(test) - before))

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
-from typing import Any, NamedTuple
+from types import TracebackType
+from typing import Any, NamedTuple, TypeVar
 
 from parallelz.client.client import Client
 from parallelz.client.error_hooks import give_hints
@@ -16,8 +18,13 @@ from parallelz.cluster.for_pools import config_of
 from parallelz.errors import ParallelzError
 from parallelz.pool.map_call import default_cluster_options
 from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.place_options import warn_of_new_profile, without_negative_n
 from parallelz.pool.workers import Workers, serving
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Block(NamedTuple):
@@ -37,12 +44,53 @@ def current_block() -> Block | None:
     return block if block is not None and block.pid == os.getpid() else None
 
 
-@contextmanager
+_unentered: dict[object, int] = {}
+"""A mark for each call of `using` that has had no effect so far, with the id of its thread."""
+
+
+def warn_of_unentered() -> None:
+    """Warn once if this thread has called `using` without entering its block."""
+    marks = [mark for mark, thread in [*_unentered.items()] if thread == threading.get_ident()]
+    for mark in marks:
+        _unentered.pop(mark, None)
+    if marks:
+        warn_user(
+            "parallelz.using(...) was called without `with`, so this map does not run there."
+            " Put the map inside `with parallelz.using(...):`",
+            UsageWarning,
+        )
+
+
+class _Using(AbstractContextManager[None]):
+    """A context manager or decorator that notes whether it is used as either."""
+
+    def __init__(self, client: object, cluster_options: dict[str, Any]) -> None:
+        self._block = _block(client, cluster_options)
+        self._mark = object()
+        _unentered[self._mark] = threading.get_ident()
+
+    def __enter__(self) -> None:
+        _unentered.pop(self._mark, None)
+        self._block.__enter__()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._block.__exit__(kind, error, trace)
+
+    def __call__(self, function: F) -> F:
+        _unentered.pop(self._mark, None)
+        return self._block(function)
+
+
 def using(
     client: Client | LoadBalancedView | None = None,
     /,
     **cluster_options: Any,  # noqa: ANN401 - of `Cluster`
-) -> Iterator[None]:
+) -> _Using:
     """Run each `map` and `imap` of a ``with`` block on the same engines.
 
     ::
@@ -51,7 +99,7 @@ def using(
             for generation in range(100):
                 scores = parallelz.map(score, population)
 
-    These engines are no forks of the program. Each map starts from the present globals of your
+    These engines are not forks of the program. Each map starts from the present globals of your
     script, but what tasks leave in modules stays. The `n` of a map limits how many of its tasks
     run at once, and an error cancels only these tasks. A map with `cluster_options` starts its
     own workers.
@@ -67,13 +115,18 @@ def using(
         Instead, the arguments of a `Cluster` that runs during the block. Without any, those in
         the variable ``PARALLELZ_MAP_OPTIONS``.
     """
+    return _Using(client, cluster_options)
+
+
+@contextmanager
+def _block(client: object, cluster_options: dict[str, Any]) -> Iterator[None]:
     with ExitStack() as stack:
         size_max = math.inf
         if client is None:
             started = stack.enter_context(ExitStack())
-            own = started.enter_context(
-                OwnCluster(cluster_options or default_cluster_options())
-            )
+            options = without_negative_n(cluster_options or default_cluster_options())
+            warn_of_new_profile(options)
+            own = started.enter_context(OwnCluster(options))
             own.start()
             workers = stack.enter_context(serving(own, started))
             if (config := config_of(own.cluster)) is not None:

@@ -18,6 +18,7 @@ from parallelz.errors import ParallelzError
 from parallelz.options.values import integer_of
 from parallelz.pool.forks import check_context
 from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.place_options import without_negative_n
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.protocol.tags import TagValue
 from parallelz.settings import MAP_OPTIONS_VARIABLE
@@ -38,6 +39,7 @@ _ADVICE = {  # on keywords of views and of other libraries
         ("prefer", "backend"),
         "Workers are always processes. For threads, use concurrent.futures.ThreadPoolExecutor.",
     ),
+    "check": "Only parallelz.map can check its results. Try that on a part of the items.",
     "desc": "Did you mean label?",
     "batch_size": "Did you mean chunksize?",
     "timeout": "To limit the time of each item, pass max_runtime.",
@@ -165,10 +167,15 @@ def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
     return TypeError(" ".join(filter(None, sentences)))
 
 
-def default_cluster_options() -> dict[str, Any]:
+def default_options_text() -> str:
     """Return the options that the environment holds; none in a task or in what it starts."""
-    text = os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
-    if not text or task_cluster.VARIABLE in os.environ:
+    is_in_task = task_cluster.VARIABLE in os.environ
+    return "" if is_in_task else os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
+
+
+def default_cluster_options() -> dict[str, Any]:
+    """Return the options in `default_options_text`, or raise ValueError."""
+    if not (text := default_options_text()):
         return {}
     try:
         options = json.loads(text)
@@ -179,6 +186,7 @@ def default_cluster_options() -> dict[str, Any]:
             f"{MAP_OPTIONS_VARIABLE} must be a JSON object with double quotes, such as"
             f' {{"engines": "slurm", "n": 8}}, not {brief_repr(text)}'
         )
+    options = without_negative_n(options)
     try:
         OwnCluster(options).stop()
     except (ParallelzError, TypeError, ValueError) as error:

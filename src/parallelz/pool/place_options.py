@@ -1,0 +1,56 @@
+"""What the cluster options of a map or of `using` say about where it runs."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Mapping
+from typing import Any
+
+from parallelz import settings
+from parallelz.options.values import integer_of
+from parallelz.system.machine.cores import cores
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning
+
+_ELSEWHERE = ("host", "profile", "profile_dir")
+
+
+def is_local(options: Mapping[str, Any]) -> bool:
+    """Return whether the workers run on this computer, as far as the options say."""
+    is_elsewhere = any(map(options.get, (*_ELSEWHERE, "n_max")))
+    return not is_elsewhere and options.get("engines") in (None, "local")
+
+
+def names_a_place(options: Mapping[str, Any]) -> bool:
+    """Return whether the options choose where the workers run."""
+    config = options.get("config")
+    section = config.get("Cluster") if isinstance(config, Mapping) else None
+    is_configured = isinstance(section, Mapping) and "engines" in section
+    return is_configured or any(map(options.get, (*_ELSEWHERE, "engines")))
+
+
+def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return options for `Cluster`, in which ``n=-1`` has meant the same as for a map."""
+    n = integer_of(options.get("n"))
+    if n is None or n >= 0:
+        return dict(options)
+    if is_local(options):
+        return {**options, "n": max(cores() + 1 + n, 1)}
+    return {name: value for name, value in options.items() if name != "n"}
+
+
+def warn_of_new_profile(options: Mapping[str, Any]) -> None:
+    """Warn if the profile does not exist, because its name is probably misspelt."""
+    name = options.get("profile")
+    if not name or name == settings.DEFAULT_PROFILE or options.get("host"):
+        return
+    if settings.profile_dir(name).exists():
+        return
+    known = [path.name.removeprefix("profile_") for path in settings.profile_dirs()]
+    close = difflib.get_close_matches(name, known, 1)
+    place = "" if options.get("engines") else ", and the workers run on this computer"
+    advice = f"Did you mean {close[0]!r}?" if close else "Check its name"
+    warn_user(
+        f"the profile {name!r} does not exist, so an empty one is created{place}. {advice}",
+        ClusterWarning,
+    )

@@ -1,0 +1,43 @@
+"""Names `using` once, when many maps have spent most of their time on starting."""
+
+from __future__ import annotations
+
+from parallelz.client.results.output.display import write_safely
+from parallelz.system.python.lending import is_on_engine
+
+MAPS_MIN = 10
+LOST_MIN_S = 5.0
+MAPS_MAX = 25
+"""So many maps are a loop, which goes on losing time even if each start is quick."""
+
+
+class StartNotice:
+    """Adds up the maps that took longer to start and stop their workers than to use them."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Begin as in a new program."""
+        self._count = 0
+        self._lost_s = self._total_s = 0.0
+        self._is_given = False
+
+    def note_map(self, total_s: float, work_s: float) -> None:
+        """Note the times of a map that had its own workers."""
+        if self._is_given or total_s <= 2 * work_s or is_on_engine():
+            return
+        self._count += 1
+        self._lost_s += total_s - work_s
+        self._total_s += total_s
+        if self._count >= (MAPS_MIN if self._lost_s >= LOST_MIN_S else MAPS_MAX):
+            self._is_given = True
+            write_safely(
+                "stderr",
+                f"{self._count} maps have spent {self._lost_s:.1f} of their"
+                f" {self._total_s:.1f} s on starting and stopping workers. To start them only"
+                " once, put your loop inside `with parallelz.using():`\n",
+            )
+
+
+start_notice = StartNotice()
