@@ -1,6 +1,9 @@
-"""What a pool may read and set on its cluster before the start, beyond the public arguments."""
+"""What a pool may read and set on its cluster, beyond the public arguments."""
 
 from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -8,6 +11,9 @@ from parallelz.cluster.cluster import Cluster
 from parallelz.cluster.local import LocalControl
 from parallelz.launch.config.options import ClusterConfig
 from parallelz.launch.launcher import Fork, engine_launcher
+
+if TYPE_CHECKING:
+    from parallelz.client.client import Client
 
 
 def config_of(cluster: Cluster) -> ClusterConfig | None:
@@ -37,3 +43,19 @@ def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: obj
     assert isinstance(control, LocalControl)
     control.fork = fork or control.fork
     control.config = control.config._replace(engine=replace(control.config.engine, **options))
+
+
+def missing_hosts(cluster: Cluster) -> str:
+    """Return which hosts have failed or are silent; "" with ``host=``, where only it knows."""
+    control = cluster._control
+    sets = control.engine_sets().values() if isinstance(control, LocalControl) else ()
+    causes = [each.shortfall() for each in sets]
+    causes += [each.why_silent() for each in sets if not each.runs_in_jobs]
+    return "\n".join(filter(None, causes))
+
+
+def wait_briefly(cluster: Cluster, client: Client, n: int, timeout_s: float) -> None:
+    """Do as `Cluster.wait_for_engines_sync`, but return at the timeout; with ``host=``, now."""
+    if isinstance(cluster._control, LocalControl):
+        with suppress(TimeoutError):
+            cluster._control.wait_for_engines(client, n, timeout_s)

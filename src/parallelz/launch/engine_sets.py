@@ -248,7 +248,7 @@ def default_count(
     if launcher in ("local", "srun") and options.gpus_per_engine:
         from parallelz.launch import srun  # slow, and rarely needed
 
-        node_count = len(srun.allocated_cores(os.environ)) if launcher == "srun" else 1
+        node_count = len(srun.remaining_cores(os.environ)) if launcher == "srun" else 1
         gpus = srun.allocated_gpus(os.environ) if launcher == "srun" else []
         gpus = gpus or [len(usable_gpus().devices)] * node_count
         return max(sum(n * options.engines_per_gpu // options.gpu_count(1) for n in gpus), 1)

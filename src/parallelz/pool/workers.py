@@ -77,7 +77,8 @@ def serving(
 
     This takes over `started`, and closes it in a thread, which Ctrl-C cannot interrupt.
     """
-    client = started.enter_context(own.connected("the map or its `using` block has ended"))
+    ended = "the map or its `using` block has ended"
+    client = started.enter_context(own.connected(ended, needs_all=False))
     started.callback(before_close, client)
     connection = client.connection
     connection.definitions.heritage = heritage

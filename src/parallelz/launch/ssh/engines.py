@@ -11,6 +11,7 @@ is replaced, like the supervisor of local engines.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import shlex
 import signal
 from collections.abc import Mapping, Sequence
@@ -122,6 +123,11 @@ def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
             " add hosts to its option hosts, or raise their numbers"
         )
     return chosen
+
+
+def spare_hosts(options: SSHOptions, chosen: Sequence[HostEngines]) -> list[HostEngines]:
+    """Return the hosts that `chosen_hosts` has left out."""
+    return [*_all_hosts(options)][len(chosen) :]
 
 
 def server_of(options: LoginOptions, host: str) -> SSHServer:
@@ -282,6 +288,16 @@ class SSHEngines(LocalEngines):
         """Return which hosts failed, and why, according to the keeper."""
         lines = self._output().splitlines()
         return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
+
+    def why_silent(self) -> str:
+        """Return to which hosts a login has neither succeeded nor failed, or ""."""
+        failed = {line.partition(": ")[0] for line in self.shortfall().splitlines()}
+        silent = []
+        for log in sorted(self.log.with_suffix("").glob("*.log")):
+            with contextlib.suppress(OSError):  # the log was removed
+                if log.stem not in failed and LOGGED_IN.encode() not in log.read_bytes():
+                    silent.append(log.stem)
+        return f"ssh has no answer yet from {', '.join(silent)}" if silent else ""
 
 
 def describe_login(code: int) -> str:

@@ -42,6 +42,7 @@ from parallelz.launch.ssh.engines import (
     describe_login,
     remote_command,
     server_of,
+    spare_hosts,
 )
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
@@ -114,6 +115,7 @@ class EnginesKeeper:
         self._retries: dict[HostEngines, float] = {}  # when to log in again
         self._backoffs: dict[str, Backoff] = {}  # by host
         self._reached: set[str] = set()  # hosts where a login has succeeded
+        self._spares: list[HostEngines] = []
         self._exit_code = 0
         self._is_ending = False
         self._give_up_s = 0.0
@@ -121,6 +123,7 @@ class EnginesKeeper:
     def run(self, hosts: Sequence[HostEngines], parent_pid: int | None) -> int:
         """Start engines on these hosts, and wait for their end; return the exit status."""
         reading = signal_pipe(signal.SIGTERM, SIGCHLD, STOPPED_BY, *PASSED_ON)
+        self._spares = spare_hosts(self._options, hosts)
         for host in hosts:
             self._start(host)
         while self._logins or self._retries:
@@ -197,11 +200,20 @@ class EnginesKeeper:
         if not (self._engine_options.restart and self._should_retry(login, code)):
             self._exit_code = self._exit_code or abs(code)
             logger.error("%s%s", FAILED.lstrip(), story)
+            if not login.has_succeeded():
+                self._move_to_spares(login.host.n)
             return
         now_s = time.monotonic()
         pause_s = self._backoffs.setdefault(name, Backoff()).after(now_s - login.started_s)
         self._retries[login.host] = now_s + pause_s
         logger.warning("= %s; logging in again in %g s", story, pause_s)
+
+    def _move_to_spares(self, count: int) -> None:
+        """Plan logins for `count` engines to hosts that have none, if there are any."""
+        while count > 0 and self._spares:
+            spare = self._spares.pop(0)
+            self._retries[spare._replace(n=min(spare.n, count))] = time.monotonic()
+            count -= spare.n
 
     def _should_retry(self, login: Login, code: int) -> bool:
         if login.has_succeeded():
