@@ -612,9 +612,11 @@ class Recording:
         elif self.trouble:
             self.trouble = ""
             self._failing_since_s = math.inf
-            lost = message.lost_count
-            more = f"; {lost} records were lost" if lost else ", and nothing was lost"
-            self.notify(f"the database works again{more}")
+            lost = message.lost_count + self._lost_count
+            more = f"; {lost} records were lost" if lost else ""
+            if not self._is_holding_back or self._caught_up_count >= 0:
+                more += "; the tasks that ran meanwhile are still being recorded"
+            self.notify(f"the database works again{more or ', and nothing was lost'}")
 
     # -- questions -------------------------------------------------------------------------
 
