@@ -20,7 +20,7 @@ def test_the_end_of_a_job_is_named_with_its_remedy(death: EngineDied) -> None:
     for left_s in 600.0, math.inf:
         assert "preempted" in advice_on_job(IN_JOB, death, left_s)
         assert "retries" in advice_on_job(IN_JOB, death, left_s)
-    assert not advice_on_job(PeerInfo("laptop", "id", 1), death, math.inf)
+    assert "retries" in advice_on_job(PeerInfo("laptop", "id", 1), death, math.inf)
 
 
 def test_a_crash_is_not_blamed_on_the_job() -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from parallelz.core.batch import Batch
 from parallelz.core.roster import Engine, Lane, Roster
-from parallelz.ids import EngineId
+from parallelz.ids import EngineId, SessionId
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import PeerInfo, TaskOptions
 from parallelz.structures.lru import LRU
@@ -62,6 +62,7 @@ class Host:
         self.asked_s = self.measured_s = -math.inf
         self.is_awaited = False
         self.end_s = math.inf  # of its job, if another job would replace it
+        self.warned: set[SessionId] = set()  # of its loss, since an engine last joined
         self._core_count = 0
 
     @property
@@ -72,6 +73,7 @@ class Host:
     def add(self, engine: Engine) -> None:
         """Add an engine."""
         self.engines[engine.id] = engine
+        self.warned.clear()
         self._core_count = max(self._core_count, engine.info.peer.core_count)
 
     def is_large_enough(self, task: Batch) -> bool:

@@ -1,23 +1,42 @@
-"""Explains the loss of an engine whose batch job has ended."""
+"""Recognises and explains the loss of an engine together with its host or batch job."""
 
 from __future__ import annotations
 
 from parallelz.protocol.messages import EngineDied, PeerInfo
+from parallelz.protocol.safe_strings import counted
 
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 
-_RETRIES = "To run such tasks again in the next job, pass retries=2 to parallelz.map or a view"
+_RETRIES = "To run such tasks again on other engines, pass retries=2 to parallelz.map or a view"
+
+
+def is_host_loss(death: EngineDied) -> bool:
+    """Return whether an engine has ended with its host, job or login, and not by a crash."""
+    # A batch system sends SIGTERM, or kills the supervisor, too, which reports all crashes.
+    return death.is_terminated or death.started_count < 0
+
+
+def repetition_notice(loss: str) -> str:
+    """Return the warning for tasks that use their `host_retries`."""
+    return f"the cached map repeats the items that were lost with their host or job: {loss}"
+
+
+def repetitions_note(count: int) -> str:
+    """Return a line for the error of a task that has used `count` of its `host_retries`."""
+    if not count:
+        return ""
+    return f"\nThe item was already repeated {counted(count, 'time')} for a lost host or job"
 
 
 def advice_on_job(engine: PeerInfo, death: EngineDied, left_s: float) -> str:
-    """Return a line to append to the error if an engine seems to have ended with its job.
+    """Return a line to append to the error if an engine has ended with its host or job.
 
     `left_s` is the time until the job's limit; it is infinite if that is unknown.
     """
-    # A batch system sends SIGTERM, or kills the supervisor, too.
-    lacks_supervisor = death.started_count < 0
-    if not engine.job or not (death.is_terminated or lacks_supervisor):
+    if not is_host_loss(death):
         return ""
+    if not engine.job:
+        return f"\n{_RETRIES}"
     if left_s <= CLOCK_MARGIN_S:
         return (
             f"\nIts job has reached its time limit. {_RETRIES}. In launcher_options,"

@@ -38,7 +38,9 @@ from parallelz.core.events import (
     RecoveryMayEnd,
     ResultKept,
     StopTask,
+    Warn,
 )
+from parallelz.core.job_losses import is_host_loss, repetition_notice
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import Engine, loss_message
 from parallelz.core.task import PLACED, WAITING, Stop, WhyHeld
@@ -124,6 +126,8 @@ class Recovery:
         self._held: list[tuple[SessionId, int, int]] = []  # ranges of numbers, as they arrived
         self._claims: dict[SessionId, dict[TaskId, Claim | ErrorInfo]] = {}  # by client
         self._losses: dict[SessionId, Loss] = {}
+        # The errors of engines that were lost with their hosts, and the clients who know that.
+        self._host_losses: dict[str, set[SessionId]] = {}
         self._adopted: set[TaskId] = set()  # their runs from before the restart may be refusals
         self._lost_starts: dict[TaskId, ErrorInfo] = {}  # while another engine may have them
         self._returning: dict[SessionId, None] = {}  # clients that are sending tasks again
@@ -233,6 +237,13 @@ class Recovery:
     ) -> bool:
         """Count a lost run; return whether the task fails, because it has no retries left."""
         task.run_count += 1
+        warned = self._host_losses.get(error.evalue)
+        if warned is not None and task.use_host_retry():
+            if task.session_id not in warned:
+                warned.add(task.session_id)
+                notice = repetition_notice(error.evalue)
+                self._board.actions.append(Warn(task.session_id, notice))
+            return False
         if task.retries_left:
             task.retries_left -= 1
             task.first_error = task.first_error or first_error_text(error)
@@ -395,6 +406,9 @@ class Recovery:
             if event.started_count < 0:
                 doubt = f"{text}; nobody can say whether it had started this task"
                 self._losses[event.session_id] = Loss(info, ErrorInfo("EngineError", doubt))
+                self._host_losses[doubt] = set()
+            if is_host_loss(event):
+                self._host_losses[text] = set()
         if event.started_count >= 0:
             self._losses.pop(event.session_id, None)
         error = ErrorInfo("EngineError", text)

@@ -492,7 +492,7 @@ def _without_arguments(task: RestoredTask) -> RestoredTask:
     options = task.options
     if options is not None:
         options = msgspec.structs.replace(
-            options, retries=0, inputs=[], after=None, follow=None
+            options, retries=0, host_retries=0, inputs=[], after=None, follow=None
         )
     return msgspec.structs.replace(
         task, digest=Digest(b""), options=options, data=b"", frames=[], is_whole=True
