@@ -21,6 +21,10 @@ from typing import Any, NamedTuple
 
 from cloudpickle import list_registry_pickle_by_value
 
+from parallelz.serialize.reducers.array_subclasses import (
+    loses_attributes,
+    reduce_with_attributes,
+)
 from parallelz.serialize.reducers.arrays import (
     array_type,
     reduce_bare_array,
@@ -119,9 +123,11 @@ def reducers(*, is_bare: bool) -> dict[type, Reducer]:
     global _tables
     # Every call needs the table, so rebuild it only after an import or a registration.
     hidden, derived = _hidden_generators(), Random.__subclasses__()
+    if (array := array_type()) is not None:
+        derived += array.__subclasses__()
     for kind in derived:
         derived += kind.__subclasses__()
-    made_of = (array_type(), hidden, derived, copyreg.dispatch_table, serializers)
+    made_of = (array, hidden, derived, copyreg.dispatch_table, serializers)
     if _tables.made_of != made_of or _tables.module_count != len(sys.modules):
         _tables = _make_tables(*made_of)
     return _tables.bare if is_bare else _tables.inner
@@ -149,7 +155,9 @@ def _make_tables(
         BuiltinFunctionType: _reduce_method,
         **dict.fromkeys(SENTINELS, _reduce_sentinel),
         **dict.fromkeys(LAZY_IMPORTS, reduce_lazy_import),
-        **dict.fromkeys([*_types_of_generators(), *derived], _reduce_generator),
+        **dict.fromkeys(_types_of_generators(), _reduce_generator),
+        **{kind: _reduce_generator for kind in derived if issubclass(kind, Random)},
+        **dict.fromkeys(filter(loses_attributes, derived), reduce_with_attributes),
         NATIVE_PATH: reduce_path,
         Signals: reduce_signal,
         **dict.fromkeys(structure_types(), reduce_structure),
