@@ -22,6 +22,7 @@ from functools import cache, partial, reduce
 from operator import eq, getitem
 from typing import Any, NamedTuple
 
+from parallelz.serialize.reducers.shared import warners
 from parallelz.system.output import log_relay
 from parallelz.system.python import internals
 from parallelz.system.python.after_import import call_after_import
@@ -212,6 +213,62 @@ def _write_matplotlib(matplotlib: Module, values: dict[str, bytes]) -> None:
         dict.__setitem__(matplotlib.rcParams, name, value)  # the program has validated it
 
 
+_LOCALE_PARTS = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
+"""Each is "C" until a program sets it. Python itself sets ``LC_CTYPE``, for its host."""
+
+
+def _read_locale(locale: Module) -> dict[str, str]:
+    names = {part: locale.setlocale(getattr(locale, part)) for part in _LOCALE_PARTS}
+    return {part: name for part, name in names.items() if name != "C"}
+
+
+def _write_locale(locale: Module, names: dict[str, str]) -> None:
+    for part in _LOCALE_PARTS:
+        try:
+            locale.setlocale(getattr(locale, part), names.get(part, "C"))
+        except locale.Error:
+            locale.setlocale(getattr(locale, part), "C")
+            _warn(
+                f"an engine lacks your program's locale {names[part]}, so its tasks may read,"
+                " format and sort differently. Install it there, or choose another one"
+            )
+
+
+def _read_cosmology(cosmology: Module) -> str:
+    """Return the default cosmology as YAML, because its pickle changes when it is used."""
+    state = cosmology.default_cosmology
+    if isinstance(state._value, str | None):  # the program has not set it
+        return ""
+    try:
+        return str(state._value.to_format("yaml"))
+    except Exception:  # noqa: BLE001 - it may hold any object; engines then warn
+        return repr(state._value)
+
+
+def _write_cosmology(cosmology: Module, text: str) -> None:
+    state = cosmology.default_cosmology
+    state._value = state._default_value
+    try:
+        if text:
+            state.set(cosmology.Cosmology.from_format(text, format="yaml"))
+    except Exception:  # noqa: BLE001 - its class may be the user's own
+        _warn(
+            "an engine cannot rebuild your program's default_cosmology, so its tasks use that"
+            " of astropy. Call default_cosmology.set(...) inside the function"
+        )
+
+
+def _watch_cosmology(cosmology: Module) -> Sequence[Callable[[], object]]:
+    state = cosmology.default_cosmology
+    before = state._value
+    return [lambda: state._value is before]
+
+
+def _warn(text: str) -> None:
+    for warn in warners:
+        warn(text)
+
+
 class _Category(type):
     """Stands for a class of warnings by its name, so that engines need not import it."""
 
@@ -277,6 +334,13 @@ _SETTINGS = {
         _read_matplotlib,
         _write_matplotlib,
         lambda matplotlib: _watch_values(matplotlib.rcParams),
+    ),
+    "astropy.cosmology": _Setting("", _read_cosmology, _write_cosmology, _watch_cosmology),
+    "locale": _Setting(
+        {},
+        _read_locale,
+        _write_locale,
+        lambda locale: [partial(locale.setlocale, locale.LC_ALL)],
     ),
     "sys": _Setting(
         (1000, 4300),
