@@ -362,7 +362,11 @@ class _MissReasons:
             return ""
         now = {label: digest.hex() for label, digest in self._parts.items()}
         earlier = self._cache.other_states(self._name, self._digest)
-        changes = [_differences(each, now) for each in itertools.islice(earlier, COMPARED_MAX)]
+        states = [*itertools.islice(earlier, COMPARED_MAX)]
+        if "<lambda>" in self._name:  # all lambdas have this name, so their code must agree
+            code = next((k for k in now if k.startswith("the code of") and "<lambda>" in k), "")
+            states = [each for each in states if each.get(code) == now.get(code)]
+        changes = [_differences(each, now) for each in states]
         named = min(changes, key=len, default=[])
         more = f", and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
         return ", ".join(named[:NAMED_MAX]) + more
