@@ -23,8 +23,8 @@ from parallelz.options.values import (
     to_gpu_share,
     to_grace,
     to_path,
+    to_process_size,
     to_seconds,
-    to_size,
 )
 from parallelz.system.processes.own_process import restart_with
 from parallelz.system.processes.process_signals import signals_named
@@ -91,7 +91,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
         int | None,
         Option(
             "kill and replace an engine that uses more memory than this, such as 500MB or 2GiB",
-            to_size,
+            to_process_size,
             default_means="no limit",
             accepts=int | str | None,
             keyword="memory_limit",

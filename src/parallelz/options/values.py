@@ -222,6 +222,15 @@ def to_size(size: int | str) -> int:
     return count
 
 
+def to_process_size(size: int | str) -> int:
+    """Convert a size of memory in which a process must fit; see `to_size`."""
+    if (count := to_size(size)) < 10**6:
+        raise ClusterError(
+            f"no process fits into {count:,} bytes: give a unit, as in 500MB, 2GB or 2GiB"
+        )
+    return count
+
+
 def to_allowance(size: int | str) -> int:
     """Convert a size of memory that may be zero; see `to_size`."""
     return 0 if str(size).strip() == "0" else to_size(size)

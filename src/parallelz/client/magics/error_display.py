@@ -62,6 +62,9 @@ def _show(
         shell._showtraceback(kind, error, rendered_traceback(error))
     else:
         shell.showtraceback((kind, error, trace), tb_offset=tb_offset)
+        return  # that has obeyed `%pdb on`
+    if shell.call_pdb:
+        shell.debugger(force=True)
 
 
 # -- errors of a cell, as they arrive: each distinct one once --------------------------
