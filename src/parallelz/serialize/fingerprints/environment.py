@@ -118,6 +118,12 @@ def distributions_behind(name: str) -> list[str]:
     return [*_installed_versions(name)] or [canonical_name(name)]
 
 
+def distribution_of(name: str) -> str:
+    """Return the distribution that has installed a top-level package."""
+    others = None if _distribution(name) else _distributions_by_package().get(name)
+    return canonical_name(others[0] if others else name)
+
+
 def our_version(distribution: str) -> str:
     """Return the version of a distribution in this program; "" if it is not installed."""
     listed = versions_in(first_package_listing()).get(distribution, "")

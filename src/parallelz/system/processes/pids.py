@@ -55,6 +55,17 @@ def process_started(pid: int) -> str:
     return ""
 
 
+def own_start_s() -> float:
+    """Return when this process started, as `time.time` counts."""
+    if sys.platform == "linux":
+        since_boot_s = int(_stat_fields(os.getpid())[19]) / os.sysconf("SC_CLK_TCK")
+        return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + since_boot_s
+    else:
+        import psutil
+
+        return psutil.Process().create_time()
+
+
 def _stat_fields(pid: int) -> list[bytes]:
     with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
         # The name, in parentheses, may hold anything, so count from its end.

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
+from parallelz.client.wire.outgoing.upgrades import is_same_release, outdated_versions
 from parallelz.ids import EngineId
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.walk import walk
@@ -33,6 +34,8 @@ class PackageVersions:
     expects_others
         Returns whether engines with their own environment will come; None if that is unknown.
         `Cluster` sets it.
+    are_forks
+        Returns whether the engines have inherited the modules of this program.
     notify
         Takes a warning, in any thread.
     """
@@ -42,6 +45,9 @@ class PackageVersions:
         self.may_differ = False
         self.expects_others: Callable[[], bool | None] = lambda: None
         self.notify: Callable[[CorrectnessWarning], object] = lambda _: None
+        self.are_forks: Callable[[], bool] = lambda: False
+        self._outdated: dict[str, str] = {}  # see `outdated_versions`
+        self._known: set[str] = set()  # all listings
         self._lock = threading.RLock()
         self._others: dict[str, EngineId] = {}  # other listings, each with its first engine
         self._users: dict[str, str] = {}  # by module: the first function that has used it
@@ -54,14 +60,19 @@ class PackageVersions:
             return
         with self._lock:
             self.listings.update(dict.fromkeys(engine_ids, sys.intern(listing)))
-            if listing != first_package_listing() and listing not in self._others:
-                self._others[listing], self.may_differ = engine_ids[0], True
+            if listing in self._known:
+                return
+            self._known.add(listing)
+            self._outdated = outdated_versions()
+            self.may_differ |= listing != first_package_listing()
+            if listing != first_package_listing() or self._outdated:
+                self._others[listing] = engine_ids[0]
                 self._compare([*self._users], [listing])
 
     def note_function(self, name: str, function: object) -> None:
         """Note the modules that a function uses."""
         key = name, function.__code__ if type(function) is FunctionType else id(type(function))
-        if self.may_differ or key not in self._functions:
+        if self._others or key not in self._functions:
             modules = {*_modules_of(function)}
             with self._lock:
                 self._functions.put(key, value=True)
@@ -69,7 +80,7 @@ class PackageVersions:
 
     def note_arguments(self, name: str, call: Call) -> None:
         """Note the modules of a call's arguments, whose methods the function may call."""
-        if self.may_differ:
+        if self._others:
             _, args, kwargs = call
             values = [*args, *kwargs.values()]
             values += [each[0] for each in values if type(each) is list and each]  # of chunks
@@ -83,22 +94,17 @@ class PackageVersions:
             self._compare(new, self._others)
 
     def _compare(self, modules: list[str], listings: Iterable[str]) -> None:
-
         for listing in listings:
-            from parallelz.serialize.fingerprints.environment import (
-                differs_from_ours,
-                distributions_behind,
-                our_version,
-            )
+            from parallelz.serialize.fingerprints.environment import distributions_behind
 
             theirs, texts, user = versions_in(listing), [], ""
             for module in modules:
                 for package in filter(theirs.__contains__, distributions_behind(module)):
                     version = theirs[package]
                     is_new = (package, version) not in self._told
-                    if is_new and our_version(package) and differs_from_ours(package, version):
+                    if is_new and (ours := self._ours_unless(package, version)):
                         self._told.add((package, version))
-                        texts.append(f"{package} {version} instead of {our_version(package)}")
+                        texts.append(f"{package} {version} instead of {ours}")
                         user = user or self._users[module]
             if texts:
                 text = (
@@ -107,6 +113,16 @@ class PackageVersions:
                     " Install the same versions in both places, and restart what has changed"
                 )
                 self.notify(CorrectnessWarning(text))
+
+    def _ours_unless(self, package: str, version: str) -> str:
+        """Return the version that this program runs; "" if it has none, or has this one."""
+        from parallelz.serialize.fingerprints.environment import differs_from_ours, our_version
+
+        if (running := self._outdated.get(package)) is None:
+            return our_version(package) if differs_from_ours(package, version) else ""
+        if self.are_forks() or is_same_release(running, version):
+            return ""
+        return f"{running} (imported before an upgrade; restart your program or kernel)"
 
 
 def _modules_of(root: object) -> Iterator[str]:
