@@ -13,7 +13,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple, cast
 
 from parallelz.ids import Digest
-from parallelz.pitfalls import copied_rng, program_objects
+from parallelz.pitfalls import copied_rng, program_objects, program_seeds
 from parallelz.pitfalls.failsafe import findings_of
 from parallelz.pitfalls.module_values import ModuleVariables, Watch, values_read_by
 from parallelz.pitfalls.name_conflicts import NameConflicts
@@ -234,6 +234,11 @@ def check_results(function: object, results: Iterable[object]) -> None:
     """Check whether the function of a map has left its results in the workers' variables."""
     if all(each is None for each in results):
         _warn(findings_of(program_objects.check_filled, function))
+
+
+def seeded_by_program() -> Sequence[str]:
+    """Return the modules whose generators have seeds here; engines then watch them."""
+    return findings_of(program_seeds.seeded_modules)
 
 
 def watching_variables(sequence: Iterable[object], function: object) -> Iterable[object]:

@@ -18,6 +18,7 @@ from typing import Any
 from parallelz.engine.isolation.seeding import loaded_torch, seed_imported, seed_imported_torch
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.python.after_import import call_after_import
+from parallelz.system.python.numpy_seed import is_seeded, renew
 
 _own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
 
@@ -31,8 +32,8 @@ def draw_other_numbers(*, unless_seeded: bool = False) -> None:
         Keep a generator that the user has seeded, so that their program can be repeated.
     """
     numpy_random: Any = sys.modules.get("numpy.random")
-    if numpy_random is not None and not (unless_seeded and _is_seeded(numpy_random)):
-        _renew(numpy_random)
+    if numpy_random is not None and not (unless_seeded and is_seeded(numpy_random)):
+        renew(numpy_random)
     torch = loaded_torch()
     if torch is not None and (not unless_seeded or torch.initial_seed() in _own_seeds):
         _own_seeds[:] = [torch.seed()]
@@ -42,20 +43,6 @@ def _note_torch() -> None:
     if (torch := loaded_torch()) is not None:
         _own_seeds[:] = [torch.initial_seed()]
         seed_imported_torch()
-
-
-def _is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
-    """Return whether ``numpy.random.seed`` was called, even without a number."""
-    generator = numpy_random.mtrand._rand._bit_generator
-    return getattr(generator, "_seed_seq", generator) is None
-
-
-def _renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
-    """Seed the generator from the system, so that `_is_seeded` returns False."""
-    if hasattr(numpy_random, "set_bit_generator"):
-        numpy_random.set_bit_generator(numpy_random.MT19937())
-    else:  # numpy before 1.24
-        numpy_random.seed()
 
 
 def prevent_seeding_on_import() -> None:
@@ -89,7 +76,7 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
     python_state = modules["random"].getstate() if "random" in modules else None
     numpy_random: Any = modules.get("numpy.random")
     numpy_state = None if numpy_random is None else numpy_random.get_state()
-    was_seeded = numpy_random is not None and _is_seeded(numpy_random)
+    was_seeded = numpy_random is not None and is_seeded(numpy_random)
     torch = loaded_torch()
     torch_state = None if torch is None else torch.get_rng_state()
     try:
@@ -100,7 +87,7 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
         elif "random" in modules:
             modules["random"].seed()
         if "numpy.random" in modules and not was_seeded:
-            _renew(modules["numpy.random"])
+            renew(modules["numpy.random"])
         if numpy_random is not None:
             numpy_random.set_state(numpy_state)
         _restore_torch(torch_state)

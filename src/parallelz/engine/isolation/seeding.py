@@ -36,6 +36,16 @@ def rng() -> Generator:
     return borrowed[0].generator() if borrowed else _unseeded(os.getpid())
 
 
+def inner_seed() -> int | None:
+    """Return the seed for the next map inside a seeded call, without a draw; None outside."""
+    if not borrowed:
+        return None
+    stream = borrowed[0].stream
+    stream.map_count += 1
+    digest = hashlib.blake2s(b"map %d" % stream.map_count + stream.bits).digest()
+    return int.from_bytes(digest[:16])
+
+
 def start_stream(index: object, seed: object) -> None:
     """Seed all generators for a call."""
     if not borrowed:
@@ -125,10 +135,11 @@ def loaded_torch() -> Library:
 class _Stream:
     """The random numbers of one call."""
 
-    __slots__ = ("bits", "generator", "index", "seed")
+    __slots__ = ("bits", "generator", "index", "map_count", "seed")
 
     def __init__(self, index: object, seed: object) -> None:
         self.index, self.seed = index, seed
+        self.map_count = 0
         self.generator: Generator | None = None  # created on first use, because that is slow
         # Each library gets other bits, because `random` and numpy use the same algorithm.
         self.bits = hashlib.blake2s(f"{seed} {index}".encode()).digest()

@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
+from parallelz.engine.isolation.draws import DrawWatch
 from parallelz.engine.isolation.seeded_data import with_own_arguments
 from parallelz.engine.isolation.seeding import borrowed, end_streams, seeded, stream_suspended
 from parallelz.engine.runtime.hints import add_hint
@@ -113,6 +114,7 @@ class Runner:
         self._earlier_values: list[object] | None = None  # of a chunk whose next item failed
         self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
+        self._draws = DrawWatch(self.after_task, lambda text: output.add_facts(warning=text))
         self.monitor = TaskMonitor(self.after_task, self._running_key)
 
     def _running_key(self) -> tuple[TaskId, int] | None:
@@ -300,6 +302,9 @@ class Runner:
             kind, args = kind & ~SEEDED, args[:-1]
         elif borrowed:
             end_streams()
+        if task.function.program_seeds or self._draws.owner:
+            modules = () if is_seeded else task.function.program_seeds
+            self._draws.follow((task.session_id, task.function), modules)
         if task.function.expected:
             function = self._observed(task.function, function)
         if task.inputs:  # results bring classes and variables as they were when their task ran

@@ -176,6 +176,11 @@ def for_loop(definition: Definition, assigned: Collection[str], map_id: str) -> 
     return _wrapped(definition, wrap, definition.parts)
 
 
+def with_program_seeds(definition: Definition, modules: Sequence[str]) -> Definition:
+    """Return the definition of the same function; see `DefinedFunction.program_seeds`."""
+    return _wrapped(definition, partial(_WithProgramSeeds, modules), definition.parts)
+
+
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
@@ -203,6 +208,14 @@ class _Observed(NamedTuple):
     """A pickled function whose tasks report what they use."""
 
     expected: bytes
+    data: bytes
+    buffers: Sequence[memoryview]
+
+
+class _WithProgramSeeds(NamedTuple):
+    """A pickled function whose program has seeded the generators of these modules."""
+
+    modules: Sequence[str]
     data: bytes
     buffers: Sequence[memoryview]
 
@@ -245,6 +258,8 @@ class DefinedFunction:
         Whether it has parts: large values for the function or its calls.
     expected
         What the client expects, if it caches the results. Known after `resolve`.
+    program_seeds
+        The modules whose generators the program of a map has seeded. Known after `resolve`.
     is_for_loop
         Whether its tasks get writable arrays, and a chunk that fails reports the results of its
         earlier items. Known after `resolve`.
@@ -263,6 +278,7 @@ class DefinedFunction:
         self._parts = _parts if parts is None else parts  # None: it is inside another one
         self.has_parts = bool(self._parts)
         self.expected = b""
+        self.program_seeds: Sequence[str] = ()
         self.is_for_loop = False
         self._pickled: Payload | None = Payload(data, tuple(frames))
         self._is_for_many = False
@@ -410,6 +426,8 @@ class DefinedFunction:
             self._classes += [bring(*each) for each in loaded.classes]
         elif type(loaded) is _Observed:
             self.expected = loaded.expected
+        elif type(loaded) is _WithProgramSeeds:
+            self.program_seeds = loaded.modules
         elif type(loaded) is _ForLoop:
             self.is_for_loop = True
             self._injected_globals.unassign(loaded.assigned)

@@ -21,7 +21,7 @@ import msgspec
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.versions import PackageVersions
 from parallelz.ids import Digest
-from parallelz.pitfalls.linter import Linter
+from parallelz.pitfalls.linter import Linter, seeded_by_program
 from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions
@@ -32,7 +32,12 @@ from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.cache import DefinitionCache, large_globals_of, name_of
-from parallelz.serialize.functions.definitions import Definition, for_loop, with_classes
+from parallelz.serialize.functions.definitions import (
+    Definition,
+    for_loop,
+    with_classes,
+    with_program_seeds,
+)
 from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
@@ -160,6 +165,7 @@ class Definitions:
         self.values = LargeValues(self._copy_of)
         self.initializers = Initializers(owner)
         self.versions = PackageVersions()
+        self.versions.are_forks = lambda: self.heritage is not None
         self.heritage: Heritage | None = None
         self._owner = owner
         self._reset_count = 0
@@ -196,6 +202,8 @@ class Definitions:
         if _is_for_loop.get():
             assigned = _assigned_by(function) if self._reset_count else ()
             definition = for_loop(definition, assigned, f"{self._owner}/{self._reset_count}")
+            if modules := seeded_by_program():
+                definition = with_program_seeds(definition, modules)
         return self.initializers.wrap(definition) if self.initializers.entries else definition
 
     def plain(self, function: UserFunction | Definition) -> Definition:

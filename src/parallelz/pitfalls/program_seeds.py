@@ -1,0 +1,50 @@
+"""Finds the global generators that the program has seeded; `engine.isolation.draws` goes on."""
+
+from __future__ import annotations
+
+import functools
+import linecache
+import random
+import re
+import sys
+from collections.abc import Iterator
+
+from parallelz.ipython_shell import running_shell
+from parallelz.serialize.modules import user_modules
+from parallelz.system.python import numpy_seed
+
+
+def seeded_modules() -> Iterator[str]:
+    """Yield the names of the modules whose generator has a seed."""
+    if (module := sys.modules.get("numpy.random")) and numpy_seed.is_seeded(module):
+        yield "numpy.random"
+    # `random` keeps no trace of a seed, so only the source tells.
+    for home, text in _sources():
+        for name in _seeders_in(text):
+            owner, _, _ = name.partition(".")
+            value = vars(sys.modules.get(home, object)).get(owner, sys.modules.get(owner))
+            if value is random or value is random.seed:
+                yield "random"
+                return
+
+
+def _sources() -> Iterator[tuple[str, str]]:
+    """Yield the name of each module of the user, with its text or each of its cells."""
+    file = getattr(sys.modules["__main__"], "__file__", None)
+    yield "__main__", "\n".join(linecache.getlines(file) if file else sys.orig_argv)
+    if (shell := running_shell()) is not None:
+        yield from (("__main__", cell) for cell in shell.history_manager.input_hist_raw)
+    for name, source in user_modules.current().sources.items():
+        yield name, source.text or ""
+
+
+@functools.lru_cache(maxsize=4096)
+def _seeders_in(text: str) -> list[str]:
+    """Return the functions named ``seed`` that code calls with an argument.
+
+    >>> _seeders_in("rd.seed(1); np.random.seed(2); seed(3); random.seed()  # x.seed(4)")
+    ['rd.seed', 'seed']
+    """
+    if "seed(" not in text:
+        return []
+    return re.findall(r"(?<![\w.])((?:\w+\.)?seed)\((?!\)|None\))", re.sub("#.*", "", text))
