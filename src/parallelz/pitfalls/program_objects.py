@@ -19,7 +19,8 @@ from parallelz.serialize.bytecode import Facts, facts_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.python.named_classes import instances
 from parallelz.system.unsharing.connections import HINT
-from parallelz.system.unsharing.files import WRITING_ADVICE, OpenFiles
+from parallelz.system.unsharing.descriptors import WRITING_ADVICE
+from parallelz.system.unsharing.files import OpenFiles
 
 _OUTPUT = re.compile(
     r"\w*(write|save|dump|export|upload|execute|send)\w*|to_(?!numpy|list|dict|frame)\w+|tofile"
@@ -131,11 +132,6 @@ def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
                 f"the function writes to an open file through {use.name!r}. Each worker has its"
                 f" own copy of that object, so data may be lost or damaged. {WRITING_ADVICE}"
             )
-        elif _fills_queue(use):
-            yield (
-                f"the function puts data into the queue {use.name!r}, of which each worker has"
-                " its own copy. Use a multiprocessing.Queue, or return the data"
-            )
 
 
 def check_connections(function: object, lost: set[int]) -> Iterator[str]:
@@ -162,11 +158,6 @@ def check_unpicklable(functions: list[PickledFunction]) -> Iterator[str]:
 
 def _descriptor_of(file: Any) -> Iterator[int]:  # noqa: ANN401 - any file or connection
     yield file.fileno()
-
-
-def _fills_queue(use: _Use) -> bool:
-    is_queue = bool(instances([use.value], "queue.Queue", "queue.SimpleQueue"))
-    return is_queue and "put" in use.facts.words and "get" not in use.facts.words
 
 
 def _is_reader(value: Any) -> bool:  # noqa: ANN401 - any object

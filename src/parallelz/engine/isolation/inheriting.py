@@ -18,6 +18,7 @@ from parallelz.serialize.reducers.shared import warners
 from parallelz.system.machine.cores import limit_loaded_libraries, usable_core_count
 from parallelz.system.processes.forks import debugger_descriptors, open_descriptors
 from parallelz.system.python import internals
+from parallelz.system.unsharing.exit_handlers import run_exit_handlers
 from parallelz.system.unsharing.files import flush_new_files
 from parallelz.system.unsharing.resources import ProgramResources
 
@@ -56,6 +57,9 @@ def begin_supervisor(
     global program
     import multiprocessing.util  # slow, and other engines need none of it
 
+    internals.stop_recording_warnings()  # nobody would read this copy of the list
+    if resources is not None:
+        resources.begin_supervisor()
     is_captured = heritage.is_for_one_call
     has_own_streams = not is_captured and _has_own_streams()
     program = Program(
@@ -81,6 +85,7 @@ def begin_engine(alive_fd: int, *kept_fds: int) -> None:
     kept = {alive_fd, *kept_fds, *program.descriptors, *debugger_descriptors}
     for fd in open_descriptors() - kept:
         os.close(fd)
+    internals.renew_thread_id()
     if program.resources is not None:
         program.resources.begin_worker(_warn)
     internals.become_worker(alive_fd)
@@ -96,12 +101,16 @@ def finish_worker(*, is_of_map: bool = False) -> None:
 
     A worker of `parallelz.map` also does what the end of the program would do after a loop.
     """
+    if (opened := resources()) is not None:
+        opened.check_queues(_warn)  # first, because executors are stopped through queues
     internals.stop_executors()  # or the finalizers would wait for joblib's idle processes
     internals.finalize_worker()
     internals.join_threads()
-    if program is not None and (is_of_map or sys.version_info >= (3, 13)):
+    if program is not None and is_of_map:
+        run_exit_handlers(_warn)
+    elif program is not None and sys.version_info >= (3, 13):
         internals.run_exit_handlers()
     if is_of_map:
         flush_new_files(_warn)
-    if (opened := resources()) is not None:
+    if opened is not None:
         opened.files.end_worker(_warn)

@@ -10,24 +10,33 @@ from collections.abc import Iterable
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.supervisor.children import Child
-from parallelz.system.processes.native_threads import endless_waits
+from parallelz.system.processes.native_threads import endless_waits, handles_any
+from parallelz.system.processes.process_signals import signals_named
 
 PERIOD_S = 1.0
+SIGNAL_WAIT_MAX_S = 30.0
+
+_WAKING = signals_named("SIGALRM", "SIGCHLD", "SIGHUP", "SIGIO", "SIGUSR1", "SIGUSR2")
 
 REASON = (
     "the task waits for a thread that will never answer. Workers are forks of your program, and"
     " lack its threads. Create the object that owns the thread inside the function, or pass"
     ' context="spawn"'
 )
+_REASON_WITH_HANDLER = f"{REASON}. If it waits that long for a signal, use parallelz.Pool"
+STUCK_REASONS = (REASON, _REASON_WITH_HANDLER)
 
 
 class DeadlockWatch:
-    """Ends an engine if all threads of its task wait for each other at two looks in a row."""
+    """Ends an engine if all threads of its task wait for each other at two looks in a row.
+
+    If a signal handler could end the wait, the engine gets `SIGNAL_WAIT_MAX_S`.
+    """
 
     def __init__(self) -> None:
         resources = inheriting.resources()
         self._due_s = 0.0 if resources is not None and resources.has_threads else math.inf
-        self._waits: dict[int, list[str]] = {}  # by pid
+        self._waits: dict[int, tuple[list[str], float]] = {}  # and since when, by pid
 
     def tick(self, children: Iterable[Child], now_s: float) -> float:
         """Look if it is time; return when to look again."""
@@ -36,7 +45,13 @@ class DeadlockWatch:
             before, self._waits = self._waits, {}
             for child in children:
                 # The one thread that stays awake is the engine's I/O thread.
-                waits = self._waits[child.pid] = endless_waits(child.pid, awake_count=1)
-                if waits and waits == before.get(child.pid):
+                waits = endless_waits(child.pid, awake_count=1)
+                earlier, since_s = before.get(child.pid, ([], now_s))
+                if not waits or waits != earlier:
+                    since_s = now_s
+                elif not handles_any(child.pid, _WAKING):
                     child.end(REASON, now_s)
+                elif now_s - since_s >= SIGNAL_WAIT_MAX_S:
+                    child.end(_REASON_WITH_HANDLER, now_s)
+                self._waits[child.pid] = waits, since_s
         return self._due_s

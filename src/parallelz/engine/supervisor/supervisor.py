@@ -43,7 +43,7 @@ from parallelz.engine.supervisor.children import (
     log_path,
     spawn,
 )
-from parallelz.engine.supervisor.deadlock_watch import DeadlockWatch
+from parallelz.engine.supervisor.deadlock_watch import STUCK_REASONS, DeadlockWatch
 from parallelz.engine.supervisor.fork_server import ForkServer
 from parallelz.engine.supervisor.memory_watch import MemoryWatch
 from parallelz.engine.supervisor.pausing import Pauser
@@ -495,7 +495,7 @@ class Supervisor:
         self._can_start = self._can_start or phase is not Phase.STARTING
         if child.is_over_limit or (phase is Phase.LEAKING and not child.end_reason):
             return True
-        is_unasked = not child.end_reason and phase is not Phase.LEAVING
+        is_unasked = child.end_reason in ("", *STUCK_REASONS) and phase is not Phase.LEAVING
         # Otherwise the next would end in the same way. SIGKILL says nothing about the next one.
         can_start = (self._can_start or code == -SIGKILL) and code != EXIT_REFUSED
         return self._plan.options.restart and is_unasked and can_start

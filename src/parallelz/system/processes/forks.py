@@ -18,8 +18,10 @@ from types import BuiltinFunctionType, FrameType
 from typing import Any, Protocol
 
 from parallelz.system.machine.cores import loaded_libraries
+from parallelz.system.processes.idle_threads import end_idle_threads
 from parallelz.system.processes.native_threads import has_native_threads, owner_of_threads
 from parallelz.system.processes.process_signals import SIGCHLD, signals_named
+from parallelz.system.processes.running_imports import abandon_imports, wait_for_imports
 from parallelz.system.python import internals
 
 FORKS_SAFELY = sys.platform == "linux"
@@ -118,13 +120,18 @@ def fork() -> int:
 
 
 def library_with_threads() -> str:
-    """Return a library that would hang in a fork of this process; "" if there is none."""
+    """Return a library that would hang in a fork of this process; "" if there is none.
+
+    This first ends the threads that their libraries can start again.
+    """
+    wait_for_imports()  # which may start threads
     if not has_native_threads():
         return ""
     paths = "\n".join(loaded_libraries())
     loaded = {name: path for name, path in _HANGING.items() if re.search(path, paths)}
     if not loaded:
         return ""
+    end_idle_threads(paths.splitlines())
     # The threads may be those of OpenBLAS, which ends them before each fork.
     wait_for(fork_program(lambda: 0))
     return owner_of_threads(loaded) if has_native_threads() else ""
@@ -145,6 +152,7 @@ def fork_program(
     log
         Replaces the standard output and error.
     """
+    wait_for_imports()
     flush_streams()  # or both processes would write what is buffered
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # about threads
@@ -156,6 +164,7 @@ def fork_program(
         if sys.platform != "win32":
             os.setsid()
         gc.freeze()  # a collection would copy the program's memory, and finalize its objects
+        abandon_imports()
         internals.clear_exit_handlers()
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGINT, signal.SIGTERM, SIGCHLD):

@@ -8,7 +8,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from parallelz.system.python import internals
@@ -44,6 +44,14 @@ def endless_waits(pid: int, *, awake_count: int) -> list[str]:
             if waits.count("") == awake_count:
                 return waits
     return []
+
+
+def handles_any(pid: int, signals: Iterable[int]) -> bool:
+    """Return whether a process has a handler for one of these signals."""
+    with contextlib.suppress(OSError):  # it has just ended
+        if caught := re.search(rb"SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_bytes()):
+            return any(int(caught[1], 16) >> (number - 1) & 1 for number in signals)
+    return False
 
 
 def _endless_wait(task: Path) -> str:

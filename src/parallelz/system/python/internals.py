@@ -10,6 +10,7 @@ Every process imports this module, so each function imports what it needs.
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import functools
 import importlib
@@ -156,6 +157,44 @@ def is_foreign_thread(thread: object) -> bool:
 def is_being_imported(spec: object) -> bool:
     """Return whether the import of a module with this spec is running. Fallback: False."""
     return getattr(spec, "_initializing", False)
+
+
+def _import_locks() -> dict[str, Private]:
+    return getattr(sys.modules.get("importlib._bootstrap"), "_module_locks", {})
+
+
+def imports_of_other_threads() -> set[str]:
+    """Return the modules that other threads are importing. Fallback: none."""
+    locks, free = _import_locks().copy(), (None, _thread.get_ident())
+    return {name for name, lock in locks.items() if getattr(lock(), "owner", None) not in free}
+
+
+def forget_import_lock(name: str) -> None:
+    """Let a fork import a module whose lock a missing thread holds. This cannot fail."""
+    _import_locks().pop(name, None)
+
+
+def renew_thread_id() -> None:
+    """Correct the main thread's `native_id` in a fork. Fallback: later Pythons do that."""
+    with contextlib.suppress(AttributeError):
+        _module("threading").main_thread()._set_native_id()
+
+
+def length_of_queue(queue: Private) -> int:
+    """Return `qsize` without the lock, which a missing thread may hold. Fallback: 0."""
+    try:
+        return int(queue._qsize() if hasattr(queue, "mutex") else queue.qsize())
+    except AttributeError:
+        return 0
+
+
+def stop_recording_warnings() -> None:
+    """Print warnings inside ``catch_warnings(record=True)``. Fallback: they are recorded."""
+    warnings = _module("warnings")
+    with contextlib.suppress(AttributeError):
+        if isinstance(warnings._showwarnmsg_impl.__self__, list):
+            text_of = warnings._formatwarnmsg
+            warnings._showwarnmsg_impl = lambda each: sys.stderr.write(text_of(each))
 
 
 def base_executable() -> str:

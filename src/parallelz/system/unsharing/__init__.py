@@ -1,6 +1,5 @@
 """Keeps the forks of one map from sharing what only one process can use; only for Linux.
 
 Each worker gets its own copy of what can be copied, and an error or a warning for the rest.
-`resources` is the entry point, and follows the steps of a fork. The rules are in `files`,
-`native_outputs`, `connections` and `thread_pools`.
+`resources` is the entry point, and follows the steps of a fork. Each rule has a module.
 """

@@ -34,6 +34,12 @@ HINT = (
     ' turns, context="fork" shares the connections.'
 )
 
+SHARED_WARNING = (
+    "workers share your program's connections, because the function has a lock. Outside that"
+    " lock, they get each other's answers. Connect only inside the function, or pass"
+    ' context="fork" if every use of a connection holds the lock'
+)
+
 
 def kinds() -> tuple[type, ...]:
     """Return the classes of the objects that this module needs."""

@@ -15,6 +15,11 @@ from parallelz.system.processes.forks import private_descriptors
 if sys.platform != "win32":
     import fcntl
 
+WRITING_ADVICE = "Return the data from the function, and write it after the map"
+
+not_reopened: list[str] = []
+"""In a worker: the paths of the files that have lost a part of their access."""
+
 
 class OpenDescriptor(NamedTuple):
     """A descriptor as it was before the fork."""
@@ -69,21 +74,27 @@ class OpenDescriptor(NamedTuple):
         return (now.st_mtime_ns, now.st_size) != (before.st_mtime_ns, before.st_size)
 
     def reopen(self, position: int) -> None:
-        """Give this process its own position. If the system refuses, each use will fail."""
-        flags = self.flags & (os.O_WRONLY | os.O_RDWR | os.O_APPEND)
+        """Give this process its own position. Uses that the system now refuses will fail."""
+        if not self._reopen(position, self.flags & (os.O_WRONLY | os.O_RDWR | os.O_APPEND)):
+            not_reopened.append(self.path)
+            if not self._reopen(position, os.O_RDONLY):
+                self.disconnect()
+
+    def _reopen(self, position: int, flags: int) -> bool:
         try:
             own = os.open(f"/proc/self/fd/{self.fd}", flags)  # works for deleted files, too
             os.lseek(own, position, os.SEEK_SET)
         except OSError:
-            self.disconnect()
-        else:
-            self._replace_with(own)
+            return False
+        self.replace_with(own)
+        return True
 
     def disconnect(self) -> None:
         """Make reads and writes fail in this process, as if a connection had been dropped."""
-        self._replace_with(socket.socket().detach())
+        self.replace_with(socket.socket().detach())
 
-    def _replace_with(self, new: int) -> None:
+    def replace_with(self, new: int) -> None:
+        """Move another descriptor to this number."""
         os.dup2(new, self.fd, inheritable=os.get_inheritable(self.fd))
         os.close(new)
 
@@ -112,3 +123,11 @@ def write_whole(file: OpenDescriptor, data: bytes) -> None:
         finally:
             if file.is_pipe:
                 fcntl.lockf(file.fd, fcntl.LOCK_UN)
+
+
+def damage_text(path: str) -> str:
+    """Return the warning for writes that may not give what a loop gives."""
+    return (
+        f"tasks write to the file {path!r}, which your program has open. Each worker has its"
+        f" own copy of the writing object, so data may be lost or damaged. {WRITING_ADVICE}"
+    )

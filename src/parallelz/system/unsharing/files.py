@@ -9,12 +9,14 @@ import os
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any, NoReturn
+from typing import Any
 
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.python.named_classes import imported, instances
-from parallelz.system.unsharing import native_outputs
-from parallelz.system.unsharing.descriptors import describe
+from parallelz.system.unsharing import archives, native_outputs, program_logs
+from parallelz.system.unsharing.c_streams import buffered_bytes
+from parallelz.system.unsharing.descriptors import WRITING_ADVICE, damage_text, describe
+from parallelz.system.unsharing.line_order import LOG_HANDLERS, LineOrder
 from parallelz.system.unsharing.writers import (
     LAYERS,
     SharedWriter,
@@ -22,24 +24,15 @@ from parallelz.system.unsharing.writers import (
     plain_files,
 )
 
-_COMPRESSED = (
-    "gzip.GzipFile",
-    "bz2.BZ2File",
-    "lzma.LZMAFile",
-    "compression.zstd.ZstdFile",
-    "zipfile._ZipWriteFile",
-)
-_ZIP = "zipfile.ZipFile"
 _CODEC = "codecs.StreamWriter"
 _DATABASE = "sqlite3.Connection"
 _PLAIN = (*LAYERS, io.BufferedReader)
 
-WRITING_ADVICE = "Return the data from the function, and write it after the map"
-
 
 def kinds() -> tuple[type, ...]:
     """Return the classes of the objects that `OpenFiles` needs."""
-    return (*_PLAIN, *imported(*_COMPRESSED, _ZIP, _DATABASE, _CODEC, *native_outputs.CACHING))
+    names = (_DATABASE, _CODEC, *archives.KINDS, *LOG_HANDLERS, *native_outputs.CACHING)
+    return (*_PLAIN, *imported(*names))
 
 
 class OpenFiles:
@@ -66,6 +59,14 @@ class OpenFiles:
         if self.native_outputs:
             native_outputs.flush_caches(objects)
             self._describe(self.descriptors)  # that has changed their positions and dates
+        written = {
+            self.descriptors[raw.fileno()]: layers
+            for raw, layers in self._plain.items()
+            if not raw.closed and raw.fileno() in self.descriptors
+        }
+        self._order = LineOrder(written, objects)
+        self._archives = archives.Archives(written, objects)
+        self._buffered_at_start: dict[int, int] = {}
 
     def _describe(self, fds: Iterable[int]) -> None:
         self.descriptors = {
@@ -84,9 +85,11 @@ class OpenFiles:
     def begin_worker(self, warn: Callable[[str], object]) -> list[Callable[[], object]]:
         """Separate this fork's files; return the functions to call after each task."""
         warn = cache(warn)
-        for file in self._others:
-            if file.is_readable and file.is_open():
-                file.reopen(file.position)
+        self._buffered_at_start = self._buffered_in_c()
+        readable = [each for each in self._others if each.is_readable and each.is_open()]
+        program_logs.share_with_programs(readable, warn)
+        for file in readable:
+            file.reopen(file.position)
         for each in self._objects:
             if type(each) in _PLAIN:
                 each.close = partial(_close_unless_by_owner, each)
@@ -102,11 +105,12 @@ class OpenFiles:
                 writer = SharedWriter(
                     found,
                     layers,
-                    partial(warn, _damage_text(found.path)),
+                    partial(warn, damage_text(found.path)),
+                    self._order.note_write,
                     has_codec=id(layers[0]) in encoded,
                 )
                 after_task.append(writer.end_task)
-        self._refuse_archives()
+        after_task += self._archives.begin_worker()
         for database in instances(self._objects, _DATABASE):
             with contextlib.suppress(database.Error):  # it is closed
                 after_task.append(
@@ -114,24 +118,16 @@ class OpenFiles:
                 )
         return after_task
 
-    def _refuse_archives(self) -> None:
-        """Make writes fail that would damage an archive, whose state only the program saves."""
-        streams = instances(self._objects, *_COMPRESSED)
-        streams += (each.fp for each in instances(self._objects, _ZIP) if each.fp is not None)
-        by_id = {id(each): each for each in streams if hasattr(each, "__dict__")}
-        for stream in by_id.values():
-            stream.write, stream.flush = len, _do_nothing  # for the text that is still buffered
-        for text in instances(self._objects, "io.TextIOWrapper"):
-            with contextlib.suppress(ValueError):  # it is closed or detached
-                if id(text.buffer) in by_id:
-                    text.reconfigure(write_through=True)
-        for stream in by_id.values():
-            stream.write = _refuse
+    def _buffered_in_c(self) -> dict[int, int]:
+        fds = {each.fd for each in self._others if each.is_writable and each.is_open()}
+        return buffered_bytes(fds) if fds else {}
 
     def end_worker(self, warn: Callable[[str], object]) -> None:
         """Warn about the data of tasks that is still in the caches of compiled libraries."""
+        for fd, _ in self._buffered_in_c().items() ^ self._buffered_at_start.items():
+            warn(damage_text(self.descriptors[fd].path))
         for path in native_outputs.with_unsaved_data(self.native_outputs, self._objects):
-            warn(_damage_text(path))
+            warn(damage_text(path))
 
     def resume(self) -> None:
         """In the program, which has run meanwhile: flush, and disregard its own writes."""
@@ -143,14 +139,15 @@ class OpenFiles:
             self.native_outputs = [*describe(still_open).values()]
 
     def warnings(self) -> list[str]:
-        """In the program: return a warning for each native file that changed."""
-        return [
+        """In the program, once the workers have ended: return what may have gone wrong."""
+        changed = [
             f"the file {each.path!r}, which your program has open, has changed during the map."
             " If tasks wrote through your program's object, data may be lost or damaged."
             f" {WRITING_ADVICE}"
             for each in self.native_outputs
-            if each.has_changed()
+            if each.has_changed() and not program_logs.was_appended(each)
         ]
+        return [*self._archives.end_map(), *changed, *self._order.warnings()]
 
 
 def flush_new_files(warn: Callable[[str], object]) -> None:
@@ -198,21 +195,3 @@ def _flush_if_open(file: io.IOBase) -> None:
         file.flush()
     except ValueError:
         pass
-
-
-def _damage_text(path: str) -> str:
-    return (
-        f"tasks write to the file {path!r}, which your program has open. Each worker has its"
-        f" own copy of the writing object, so data may be lost or damaged. {WRITING_ADVICE}"
-    )
-
-
-def _refuse(_data: object) -> NoReturn:
-    raise OSError(
-        "a task cannot write to a compressed file or an archive that your program has opened."
-        f" {WRITING_ADVICE}"
-    )
-
-
-def _do_nothing(*_args: object) -> None:
-    pass

@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from parallelz.system.processes.native_threads import thread_count
-from parallelz.system.unsharing import connections, files, thread_pools
+from parallelz.system.python.named_classes import imported
+from parallelz.system.unsharing import connections, files, queues, thread_pools
+from parallelz.system.unsharing.descriptors import not_reopened
+from parallelz.system.unsharing.file_locks import share_locks
+from parallelz.system.unsharing.screen import leave_screen
 
 
 def kinds() -> frozenset[type]:
     """Return the classes whose objects `ProgramResources` needs."""
-    return frozenset([*files.kinds(), *connections.kinds(), *thread_pools.kinds()])
+    return frozenset(
+        [*files.kinds(), *connections.kinds(), *thread_pools.kinds(), *imported(*queues.KINDS)]
+    )
 
 
 class ProgramResources:
@@ -39,16 +45,34 @@ class ProgramResources:
         )
         self.has_threads = thread_count() > 1
         self.after_task: list[Callable[[], object]] = []
+        self._queues = queues.InheritedQueues([])
+
+    def begin_supervisor(self) -> None:
+        """Prepare what all workers have in common, in the fork that starts them."""
+        self.after_task = share_locks(self.files.descriptors.values())
 
     def begin_worker(self, warn: Callable[[str], object]) -> None:
         """Separate this fork from the program; `warn` will be called during tasks."""
-        self.after_task = self.files.begin_worker(warn)
+        self.after_task[:0] = self.files.begin_worker(warn)  # flush before locks are released
         for each in self.connections:
             if each.is_open():
                 each.disconnect()
         thread_pools.reset(self._objects)
+        self._queues = queues.InheritedQueues(self._objects)
+        leave_screen()
+
+    def check_queues(self, warn: Callable[[str], object]) -> None:
+        """After a worker's last task: warn about data that stays in the program's queues."""
+        if self._queues.have_grown():
+            warn(queues.WARNING)
 
     def add_hint(self, error: BaseException) -> None:
-        """Explain the error of a task if a lost connection may have caused it."""
+        """Explain the error of a task if a lost connection or file may have caused it."""
         if self.connections and connections.may_be_about_connection(error):
             error.add_note(connections.HINT)
+        if not_reopened:
+            error.add_note(
+                f"Workers may be unable to use the open file {not_reopened[0]!r}, because the"
+                " system did not let them open it again. If you have changed its permissions,"
+                " do that after the map, or use parallelz.Pool, which shares open files."
+            )

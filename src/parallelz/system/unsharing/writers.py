@@ -55,6 +55,8 @@ class SharedWriter:
     ----------
     warn
         Called at a write that may not give what a loop gives.
+    note_write
+        Called with the descriptor when text is appended.
     has_codec
         Whether a binary file is that of `codecs.open`, and so has text.
     """
@@ -64,10 +66,12 @@ class SharedWriter:
         file: OpenDescriptor,
         layers: list[Any],
         warn: Callable[[], object],
+        note_write: Callable[[int], object],
         *,
         has_codec: bool,
     ) -> None:
         self._file, self._layers, self._warn = file, layers, warn
+        self._note_write = note_write
         self._raw = raw = layers[-1]
         self._is_text = has_codec or type(layers[0]) is io.TextIOWrapper
         self._newline = b"\n"
@@ -132,7 +136,9 @@ class SharedWriter:
         with self._lock:
             data = bytes(self._held[:count])
             del self._held[:count]
-            write_whole(self._file, data)
+            if data:
+                self._note_write(self._file.fd)
+                write_whole(self._file, data)
 
     def _seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         # Each flush seeks by 0, and a seek to the end only prepares to append.

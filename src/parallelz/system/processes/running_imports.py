@@ -1,0 +1,37 @@
+"""Keeps the imports of other threads out of forks, where nobody would finish them."""
+
+from __future__ import annotations
+
+import sys
+import time
+
+from parallelz.system.python import internals
+
+STALL_MAX_S = 5.0
+_POLL_PERIOD_S = 0.005
+
+_stalled: set[str] = set()
+
+
+def wait_for_imports() -> None:
+    """Wait while other threads import, as long as new modules keep appearing.
+
+    An import may never end: its module may run a server, or wait for this very thread.
+    """
+    module_count, give_up_s = 0, 0.0
+    while running := internals.imports_of_other_threads() - _stalled:
+        if len(sys.modules) > module_count:
+            module_count, give_up_s = len(sys.modules), time.monotonic() + STALL_MAX_S
+        elif time.monotonic() > give_up_s:
+            _stalled.update(running)
+            return
+        time.sleep(_POLL_PERIOD_S)
+
+
+def abandon_imports() -> None:
+    """In a fork: keep stalled modules as they are, and forget those that had only begun."""
+    for name in internals.imports_of_other_threads():
+        internals.forget_import_lock(name)
+        spec = getattr(sys.modules.get(name), "__spec__", None)
+        if name not in _stalled and internals.is_being_imported(spec):
+            del sys.modules[name]

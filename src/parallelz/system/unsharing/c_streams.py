@@ -1,0 +1,28 @@
+"""Looks into the buffers of C's ``FILE`` objects, without flushing them; only for glibc."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+
+def buffered_bytes(fds: Container[int]) -> dict[int, int]:
+    """Return how much waits to be written to each of these descriptors, if anything does."""
+    import ctypes  # slow
+
+    libc, pointer = ctypes.CDLL(None), ctypes.c_void_p
+    if not hasattr(libc, "_IO_iter_begin"):
+        return {}
+    first, following, stream_at = (libc[f"_IO_iter_{k}"] for k in ("begin", "next", "file"))
+    first.restype = following.restype = stream_at.restype = pointer
+    found = {}
+    libc["_IO_list_lock"]()
+    try:
+        place = first()
+        while place:
+            stream = pointer(stream_at(pointer(place)))
+            if (fd := libc.fileno(stream)) in fds and (count := libc["__fpending"](stream)):
+                found[fd] = count
+            place = following(pointer(place))
+    finally:
+        libc["_IO_list_unlock"]()
+    return found

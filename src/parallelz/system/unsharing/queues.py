@@ -1,0 +1,36 @@
+"""Notices data that tasks leave in a worker's copy of a queue, where no thread will take it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from parallelz.system.python import internals
+from parallelz.system.python.named_classes import instances
+from parallelz.system.unsharing.descriptors import WRITING_ADVICE
+
+KINDS = ("queue.Queue", "queue.SimpleQueue")
+
+WARNING = (
+    "tasks have put data into a queue of your program, perhaps through a writer with a thread,"
+    f" such as TensorBoard's. Workers have copies of it, so the data is lost. {WRITING_ADVICE}"
+)
+
+
+class InheritedQueues:
+    """The queues among the objects. Create it when a worker begins."""
+
+    def __init__(self, objects: list[object]) -> None:
+        queues = instances(objects, *KINDS)
+        self._unread = {id(each): (each, internals.length_of_queue(each)) for each in queues}
+        for each in instances(queues, "queue.Queue"):
+            each.get = partial(self._get, id(each), each.get)
+
+    def _get(self, key: int, get: Any, /, *args: object, **options: object) -> object:  # noqa: ANN401 - a method
+        self._unread.pop(key, None)  # tasks use it themselves, as a pool of connections does
+        return get(*args, **options)
+
+    def have_grown(self) -> bool:
+        """Return whether data was added to a queue that this worker never reads."""
+        unread = [*self._unread.values()]
+        return any(internals.length_of_queue(each) > length for each, length in unread)
