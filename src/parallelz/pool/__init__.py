@@ -5,7 +5,7 @@
 `one_call` and `lazy_call` have `parallelz.map` and `imap`. Both check a `map_call`, and get
 `workers` from its `placement`: those of `using` (`blocks`), those of the `kept_cluster`,
 or new ones (`place_options`, `start_notice`). `map_errors` completes the exception that ends
-them, and `finished` saves their results.
+them, and `finished` saves their results. ``check=`` is `checking`, with `comparing`.
 """
 
 from parallelz.pool.cluster_pool import Pool

@@ -21,25 +21,29 @@ from typing import (
     overload,
 )
 
-from parallelz.client.maps.arguments import read_strictly
+from parallelz.client.maps.arguments import check_keywords, read_strictly
 from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.options.values import integer_of
 from parallelz.pitfalls.linter import check_results, watching_variables
 from parallelz.pool.finished import add_results, keep_for_prompt
 from parallelz.pool.map_call import MapCall, RareOptions
 from parallelz.pool.map_errors import end_map
 from parallelz.pool.placement import CacheMiss, Placement
 from parallelz.pool.workers import Workers
+from parallelz.protocol.safe_strings import brief_repr
 from parallelz.system.signals.one_interrupt import surviving_one_interrupt
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
 
 __tracebackhide__ = is_parallelz_error
+
+CHECKED_COUNT = 3
 
 R = TypeVar("R")
 
@@ -55,6 +59,7 @@ def map(
     retries: int | None = None,
     max_runtime: float | None = None,
     return_exceptions: Literal[False] = False,
+    check: bool | SupportsIndex = False,
     progress: bool = True,
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
@@ -74,6 +79,7 @@ def map(
     retries: int | None = None,
     max_runtime: float | None = None,
     return_exceptions: Literal[False] = False,
+    check: bool | SupportsIndex = False,
     progress: bool = True,
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
@@ -93,6 +99,7 @@ def map(
     retries: int | None = None,
     max_runtime: float | None = None,
     return_exceptions: bool,
+    check: bool | SupportsIndex = False,
     progress: bool = True,
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
@@ -113,6 +120,7 @@ def map(
     retries: int | None = None,
     max_runtime: float | None = None,
     return_exceptions: bool = False,
+    check: bool | SupportsIndex = False,
     progress: bool = True,
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
@@ -155,6 +163,9 @@ def map(
         Stop a task that runs for longer than this many seconds. None: never.
     return_exceptions
         Return exceptions in place of results, and go on. A crash then costs one task.
+    check
+        Compute this many items again in your program, and warn if a result differs; floats by
+        more than a relative 1e-6. True: 3. Their side effects happen again.
     progress
         Whether to show a progress bar.
     label
@@ -201,6 +212,7 @@ def map(
         {**common, **flags},
     )
     call.check("map")
+    check_count = _check_count(check, call)
     items = _read(f, sequences, is_strict=bool(strict))
     if not (count := len(items[0])):
         return []
@@ -208,15 +220,27 @@ def map(
     placement = Placement(call, count)
     if placement.may_spare_jobs():
         with suppress(CacheMiss):
-            return _run(call, placement.no_workers())
-    values = _run(call, placement.workers())
+            return _run(call, placement.no_workers(), check_count)
+    values = _run(call, placement.workers(), check_count)
     check_results(f, values)
     if cache:  # its keys hold the function and the items in reference cycles
         gc.collect()
     return values
 
 
-def _run(call: MapCall, place: AbstractContextManager[Workers]) -> list[Any]:
+def _check_count(check: object, call: MapCall) -> int:
+    """Return how many items to compute again."""
+    if check is None or check is False:
+        return 0
+    count = CHECKED_COUNT if check is True else integer_of(check)
+    if count is None or count < 0:
+        kind = TypeError if count is None else ValueError
+        raise kind(f"check must be True, False or a number of items, not {brief_repr(check)}")
+    check_keywords(call.f, len(call.sequences), {"check": check})
+    return count
+
+
+def _run(call: MapCall, place: AbstractContextManager[Workers], check_count: int) -> list[Any]:
     values: list[Any] = []
     finished: dict[int, object] = {}
     try:
@@ -242,6 +266,10 @@ def _run(call: MapCall, place: AbstractContextManager[Workers]) -> list[Any]:
                 if interrupts and not isinstance(error, KeyboardInterrupt):
                     raise interrupts.pop() from error
                 raise
+        if check_count:
+            from parallelz.pool.checking import Check  # most maps do not need it
+
+            Check(call, check_count, workers.view._streams, result._places).run(values)
     except BaseException as error:
         add_results(error, finished or dict(enumerate(values)))
         raise

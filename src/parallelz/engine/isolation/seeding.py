@@ -90,27 +90,40 @@ def stream_suspended() -> Iterator[None]:
     if not borrowed:
         yield
         return
-    stream, numpy_random, torch = borrowed[0].stream, _numpy().random, loaded_torch()
-    bits, numpy_state = numpy_random.get_bit_generator(), numpy_random.get_state(legacy=False)
-    python_state = random.getstate()
-    torch_state = None if torch is None else torch.get_rng_state()
-    device_states = [(each, i, each.get_rng_state(i)) for each, i in _torch_devices(torch)]
-    numba_states = [(each, _numba().rnd_get_state(each)) for each in _numba_generators()]
-    end_streams()
-    try:
+    stream = borrowed[0].stream
+    with _states_restored():
+        end_streams()
+        try:
+            yield
+        finally:
+            start_stream(stream.index, stream.seed)
+            borrowed[0].stream = stream
+
+
+@contextlib.contextmanager
+def generators_kept() -> Iterator[None]:
+    """Undo what the calls of a block, seeded or not, do to the program's generators."""
+    with stream_suspended(), _states_restored():
+        try:
+            yield
+        finally:
+            end_streams()
+
+
+@contextlib.contextmanager
+def _states_restored() -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        stack.callback(random.setstate, random.getstate())
+        if (numpy_random := sys.modules.get("numpy.random")) is not None:
+            stack.callback(numpy_random.set_state, numpy_random.get_state(legacy=False))
+            stack.callback(numpy_random.set_bit_generator, numpy_random.get_bit_generator())
+        if (torch := loaded_torch()) is not None:
+            stack.callback(torch.set_rng_state, torch.get_rng_state())
+        for module, index in _torch_devices(torch):
+            stack.callback(module.set_rng_state, module.get_rng_state(index), index)
+        for each in _numba_generators():
+            stack.callback(_numba().rnd_set_state, each, _numba().rnd_get_state(each))
         yield
-    finally:
-        start_stream(stream.index, stream.seed)
-        borrowed[0].stream = stream
-        random.setstate(python_state)
-        numpy_random.set_bit_generator(bits)
-        numpy_random.set_state(numpy_state)
-        if torch is not None:
-            torch.set_rng_state(torch_state)
-        for module, index, state in device_states:
-            module.set_rng_state(state, index)
-        for generator, state in numba_states:
-            _numba().rnd_set_state(generator, state)
 
 
 def seed_imported_torch() -> bool:

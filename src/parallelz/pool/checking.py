@@ -1,0 +1,171 @@
+"""``check=``: computes a few items of a map again in the program, and reports what differs."""
+
+from __future__ import annotations
+
+import copy
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from parallelz.client.cache.results import CACHED
+from parallelz.client.maps.seeds import Streams
+from parallelz.client.results.output.display import write_safely
+from parallelz.client.results.task_group import TaskRef
+from parallelz.engine.isolation import seeding
+from parallelz.errors import EngineError, ParallelzError, RemoteError
+from parallelz.pool.comparing import RELATIVE_TOLERANCE, Difference, differences
+from parallelz.pool.map_call import MapCall
+from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.python.event_loop import awaited
+from parallelz.warning_categories import CorrectnessWarning
+
+CALLS_MAX = 12
+REPEATING_S = 2.0
+"""Without a seed, two calls may agree by chance, so quick items that differ run more often."""
+
+PATIENCE_S = 5.0
+NAMED_MAX = 3  # parts that were not compared
+
+
+class _Raised(NamedTuple):
+    """Stands for the result of a call that has failed."""
+
+    name: str
+
+    def __repr__(self) -> str:
+        return f"the error {self.name}"
+
+
+class Check:
+    """The check of one map.
+
+    Parameters
+    ----------
+    places
+        Where each result has come from.
+    """
+
+    def __init__(
+        self, call: MapCall, count: int, streams: Streams | None, places: Sequence[TaskRef]
+    ) -> None:
+        self._call, self._count, self._streams = call, count, streams
+        self._cached = {i for i, (each, _) in enumerate(places) if each.session_id == CACHED}
+
+    def run(self, values: Sequence[object]) -> None:
+        """Compare some of the map's results; give a warning, or write one line."""
+        found: dict[int, list[Difference]] = {}
+        omissions = []
+        with _announced_if_slow(), seeding.generators_kept():
+            for number in chosen_items(len(values), self._count, self._cached):
+                if _may_harm_program(values[number]):
+                    omissions.append(f"item {number}, which its worker could not finish")
+                    continue
+                try:
+                    found[number] = self._compare(number, values[number])
+                except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's code
+                    omissions.append(f"item {number}, whose check raised {brief_repr(error)}")
+        self._report(found, omissions)
+
+    def _compare(self, number: int, mapped: object) -> list[Difference]:
+        if isinstance(mapped, RemoteError):
+            mapped = _Raised(mapped.ename)
+        until_s = time.monotonic() + (REPEATING_S if self._streams is None else 0)
+        plain: list[object] = []
+        while True:
+            plain.append(self._compute(number, may_fail=type(mapped) is _Raised))
+            found = differences(mapped, plain)
+            is_last = len(plain) == CALLS_MAX or (
+                len(plain) > 1 and time.monotonic() >= until_s
+            )
+            if is_last or all(each.varies for each in found):
+                return found
+
+    def _arguments(self, number: int) -> list[object]:
+        return [each[number] for each in self._call.sequences]  # type: ignore[index]
+
+    def _compute(self, number: int, *, may_fail: bool) -> object:
+        f, args = self._call.f, self._arguments(number)
+        given = [*args, *getattr(f, "args", ()), *getattr(f, "keywords", {}).values()]
+        # Nobody can change these, and a mapped file may be larger than the memory.
+        fixed = {id(each): each for each in given if _is_read_only_array(each)}
+        f, args = copy.deepcopy((f, args), fixed)
+        try:
+            if self._streams is None:
+                return awaited(f(*args))
+            return seeding.seeded(f, self._streams.seed)(*args, self._streams.indices[number])
+        except Exception as error:
+            if not may_fail:
+                raise
+            return _Raised(type(error).__name__)
+
+    def _report(self, found: dict[int, list[Difference]], omissions: list[str]) -> None:
+        parts = [(number, each) for number in found for each in found[number]]
+        varying = dict.fromkeys(each.place for _, each in parts if each.varies)
+        omissions += (f"result{place}, which varies from call to call" for place in varying)
+        if len(omissions) > NAMED_MAX:
+            omissions[NAMED_MAX:] = [f"and {len(omissions) - NAMED_MAX:,} more"]
+        omitted = f" Not compared: {'; '.join(omissions)}." if omissions else ""
+        for number, each in parts:
+            if each.place not in varying:
+                warn_user(self._warning(number, each) + omitted, CorrectnessWarning)
+                return
+        verdict = "nothing could be compared"
+        if found and "" not in varying:
+            verdict = (
+                f"the map agrees with plain calls for {counted(len(found), 'item')}"
+                f" (floats within a relative {RELATIVE_TOLERANCE:g})"
+            )
+        write_safely("stderr", f"check: {verdict}.{omitted}\n")
+
+    def _warning(self, number: int, difference: Difference) -> str:
+        source = "on a worker"
+        advice = "Workers may lack something that your program has set; set it in the function."
+        if number in self._cached:
+            source = "in the cache"
+            advice = "Something may have changed that the cache cannot see; clear its results."
+        if self._streams is None:
+            advice += " If the function draws random numbers, pass seed=."
+        return (
+            f"check: item {number} ({arguments_text(self._arguments(number))}) differs from a"
+            f" plain call: result{difference.place} is {brief_repr(difference.mapped)} {source},"
+            f" but {brief_repr(difference.plain)} in your program. {advice}"
+        )
+
+
+def chosen_items(total: int, count: int, cached: set[int]) -> list[int]:
+    """Spread numbers over a map, with the last one, and both cached and computed ones."""
+    count = min(count, total)
+    if count == 1:
+        return [total - 1]
+    numbers = [step * (total - 1) // (count - 1) for step in range(count)]
+    if 0 < len(cached) < total and len({each in cached for each in numbers}) == 1:
+        numbers[0] = next(k for k in range(total) if (k in cached) != (0 in cached))
+    return sorted(numbers)
+
+
+def _may_harm_program(value: object) -> bool:
+    """Return whether an item has crashed its worker, or has exceeded a limit."""
+    return isinstance(value, ParallelzError) and (
+        not isinstance(value, RemoteError)
+        or isinstance(value, EngineError | MemoryError | TimeoutError)
+    )
+
+
+def _is_read_only_array(value: Any) -> bool:  # noqa: ANN401 - any object
+    return isinstance(value, array_type() or ()) and not value.flags.writeable
+
+
+@contextmanager
+def _announced_if_slow() -> Iterator[None]:
+    text = "check: computing items again in your program, one after another\n"
+    timer = threading.Timer(PATIENCE_S, write_safely, ("stderr", text))
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
