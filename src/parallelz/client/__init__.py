@@ -3,9 +3,9 @@
 Read `client` first: it has everything that a `Client` can do. Its methods, and those of the
 views in `views`, call functions of a connection: `engines`, `tasks`, `history`, `resubmission`
 and `state`. What comes back is in `results`. `wire` has the connection itself, which sends
-calls and receives answers. `maps`, `cache`, `saved`, `executors` and `pool` each hold one
-feature. `magics` has ``%px`` and its relatives for IPython. `interop` is for other
-libraries, and nothing here needs it.
+calls and receives answers. `maps`, `cache`, `saved`, `actors`, `executors`, `view_pool`,
+`sidecars` and `performance` each hold one feature. `magics` has ``%px`` and its relatives for
+IPython. `interop` is for other libraries, and nothing here needs it.
 
 The names below work as ``from parallelz import client; client.Client()``. Each is imported at
 its first use.

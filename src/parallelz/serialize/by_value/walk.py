@@ -1,4 +1,4 @@
-"""Follows the references of functions and classes; the only traversal of shipped code."""
+"""Follows the references of functions and classes to the code that is shipped with them."""
 
 from __future__ import annotations
 
