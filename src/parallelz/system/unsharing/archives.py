@@ -53,6 +53,7 @@ class Archives:
                 if stream.writable() and (file := by_fd.get(stream.fileno())):
                     self._outputs.append(_Output(stream, stream.tell(), file, files[file]))
         self._is_closed = shared_numbers(len(self._outputs))
+        self._followed: set[int] = set()
         self._held: dict[int, io.BytesIO] = {}  # by the index of the output
 
     def begin_worker(self) -> list[Callable[[], object]]:
@@ -95,11 +96,12 @@ class Archives:
             self._held.clear()
             _refuse()
 
-    def end_map(self) -> list[str]:
+    def follow_tasks(self) -> list[str]:
         """In the program: close what tasks have closed, without a write; return warnings."""
         warnings = []
-        for output, is_closed in zip(self._outputs, self._is_closed, strict=True):
-            if is_closed:
+        for index, output in enumerate(self._outputs):
+            if self._is_closed[index] and index not in self._followed:
+                self._followed.add(index)
                 with output.writing_with(len):
                     if output.stream.closed or output.stream.tell() != output.position:
                         warnings.append(damage_text(output.file.path))

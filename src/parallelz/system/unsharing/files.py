@@ -139,7 +139,7 @@ class OpenFiles:
             self.native_outputs = [*describe(still_open).values()]
 
     def warnings(self) -> list[str]:
-        """In the program, once the workers have ended: return what may have gone wrong."""
+        """In the program, before it runs on: close what tasks have closed; return warnings."""
         changed = [
             f"the file {each.path!r}, which your program has open, has changed during the map."
             " If tasks wrote through your program's object, data may be lost or damaged."
@@ -147,7 +147,7 @@ class OpenFiles:
             for each in self.native_outputs
             if each.has_changed() and not program_logs.was_appended(each)
         ]
-        return [*self._archives.end_map(), *changed, *self._order.warnings()]
+        return [*self._archives.follow_tasks(), *changed, *self._order.warnings()]
 
 
 def flush_new_files(warn: Callable[[str], object]) -> None:

@@ -34,8 +34,9 @@ class LineOrder:
             self._writers[fd] = _SEVERAL if self._writers[fd] else pid
 
     def warnings(self) -> Iterator[str]:
-        """In the program: yield one warning for all files that had several writers."""
+        """In the program: yield a warning if files had several writers, once for each map."""
         if paths := [each.path for each in self._files if self._writers[each.fd] == _SEVERAL]:
+            self._files = []
             others = f" and {len(paths) - 1} more" if paths[1:] else ""
             yield (
                 f"several workers wrote to the file {paths[0]!r}{others}, so the lines may not"
