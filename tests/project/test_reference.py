@@ -57,7 +57,9 @@ def test_reference_describes_every_public_name(site: Path) -> None:
 def test_each_map_has_one_signature(site: Path) -> None:
     page = (site / "api" / "map.html").read_text("utf-8")
     signatures = re.findall(r'<dt class="sig [^"]*"(?: id="([^"]+)")?', page)
-    assert signatures == ["parallelz.map", "parallelz.imap", "parallelz.using"]
+    assert signatures == [
+        f"parallelz.{k}" for k in ("map", "imap", "using", "finished_results")
+    ]
 
 
 @pytest.mark.slow

@@ -131,8 +131,8 @@ class Check:
             advice += " If the function draws random numbers, pass seed=."
         return (
             f"check: item {number} ({arguments_text(self._arguments(number))}) differs from a"
-            f" plain call: result{difference.place} is {brief_repr(difference.mapped)} {source},"
-            f" but {brief_repr(difference.plain)} in your program. {advice}"
+            f" plain call: result{difference.place} is {brief_repr(difference.mapped)}"
+            f" {source}, but {brief_repr(difference.plain)} in your program. {advice}"
         )
 
 

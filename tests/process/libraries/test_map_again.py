@@ -98,7 +98,8 @@ def test_maps_of_a_block_share_engines_and_survive_an_error():
     with parallelz.using(n=2), ThreadPoolExecutor(1) as thread:
         shared = pids() | pids() | pids()
         assert len(shared) <= 2
-        assert shared.isdisjoint(pids(cluster_options={"n": 1}) | thread.submit(pids).result())
+        own = pids(cluster_options={"n": 1, "engines": "local"})
+        assert shared.isdisjoint(own | thread.submit(pids).result())
         with pytest.raises(ZeroDivisionError):
             quiet_map(lambda x: time.sleep(600 / x), range(9))
         times = [each for pair in sorted(quiet_map(span, range(6), n=1)) for each in pair]

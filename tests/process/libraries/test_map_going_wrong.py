@@ -49,7 +49,7 @@ def test_results_of_the_users_exception_stay_but_not_those_of_a_nested_map():
     def nested(number):
         return number or parallelz.map(lambda x: 1 / x, [1, 2, 0], **QUIET)
 
-    with pytest.raises(ValueError, match=r"last_value\.parallelz_results") as raised:
+    with pytest.raises(ValueError, match="1 result had finished") as raised:
         parallelz.map(fit, [7, 0], **QUIET)
     assert (raised.value.results, raised.value.parallelz_results) == ("mine", {0: 7})
     with pytest.raises(ZeroDivisionError) as raised:

@@ -33,11 +33,12 @@ assert isinstance(tables[1], pd.errors.EmptyDataError)
         """
 import random, sys
 
+sys.ps1 = ">>> "  # as at a prompt
 stars = [2, 1, 0]
 try:
     parallelz.map(lambda star: (2 / star, random.random()), stars, seed=1, n=1)
-except ZeroDivisionError as error:
-    sys.last_value = error
+except ZeroDivisionError:
+    pass
 
 def fit(star):
     return "fixed", random.random()

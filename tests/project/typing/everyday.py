@@ -113,6 +113,10 @@ async def fetch(url: str) -> bytes:
 
 def know_results(lv: LoadBalancedView) -> None:
     assert_type(parallelz.map(add, [1], seed=1, cache=True), list[int])
+    try:
+        assert_type(parallelz.map(add, [1], check=3), list[int])
+    except parallelz.RemoteError as stopped:
+        assert_type(stopped.results, dict[int, Any])
     assert_type(parallelz.map(fetch, ["a"], chunksize=100), list[bytes])
     assert_type(parallelz.map(add, [1], return_exceptions=True), list[Any])
     assert_type(lv.map_sync(add, [1], progress=True), list[int])

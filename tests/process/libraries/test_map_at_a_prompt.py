@@ -1,0 +1,185 @@
+"""A day with `parallelz.map`: loops of maps, where they run, and their finished results."""
+
+import contextlib
+import functools
+import itertools
+import os
+import signal
+import sys
+import time
+
+import psutil
+import pytest
+
+import parallelz
+from parallelz.client.maps import backlog
+from parallelz.client.results import progress
+from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.pool import finished, kept_cluster, start_notice
+from parallelz.pool.map_call import default_cluster_options
+
+quiet_map = functools.partial(parallelz.map, progress=False)
+quiet_imap = functools.partial(parallelz.imap, progress=False)
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    with parallelz.Cluster(n=2, store="none", profile_dir=tmp_path_factory.mktemp("p")) as rc:
+        yield rc
+
+
+def test_a_loop_of_maps_shows_three_bars_and_those_that_last(monkeypatch, capsys):
+    def is_shown(label, lasting_s=600):
+        monkeypatch.setattr(progress, "LASTING_S", lasting_s)
+        with progress.Bar(1, "task", label):
+            pass
+        return label in capsys.readouterr().err
+
+    assert [is_shown("cost") for _ in range(5)] == [True] * 3 + [False] * 2
+    assert is_shown("cost", lasting_s=0)
+    assert is_shown("plot")
+    monkeypatch.setenv("TQDM_DISABLE", "1")
+    assert not is_shown("save", lasting_s=0)
+
+
+def test_a_bar_of_unknown_length_only_counts():
+    html = progress.Bar(0, "task", "stars", done=5)._html()
+    assert (html.count("stars"), html.count("<progress")) == (1, 0)
+
+
+def test_using_is_named_once_and_never_for_maps_that_compute(capsys):
+    notice = start_notice.StartNotice()
+    for work_s, count in ((0.6, 0), (0.1, 1)):
+        for _ in range(99):
+            notice.note_map(1.0, work_s)
+        assert capsys.readouterr().err.count("parallelz.using") == count
+
+
+@pytest.mark.process
+@pytest.mark.linux(reason="only Linux has the fork server")
+def test_the_kept_cluster_forks_its_replacements_without_any_library(monkeypatch):
+    monkeypatch.setattr(kept_cluster, "is_interactive", lambda: True)
+    for _ in range(2):
+        (is_fork,) = quiet_map(
+            lambda _: psutil.Process().cmdline() == psutil.Process().parent().cmdline(),
+            [0],
+            context="spawn",
+        )
+        assert is_fork
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("item_bytes", "result_bytes"), [(50_000, 0), (0, 50_000)])
+def test_imap_passes_a_slow_item_until_memory_is_full(
+    client, tmp_path, monkeypatch, item_bytes, result_bytes
+):
+    def fit(number, _):
+        (tmp_path / str(number)).touch()
+        while not number and len(os.listdir(tmp_path)) < 20:
+            time.sleep(0.01)
+        time.sleep(0 if number else 0.5)  # so that a map without a limit would go further
+        return number, bytes(result_bytes)
+
+    monkeypatch.setattr(backlog, "BYTES_MAX", 1_000_000)
+    items = map(bytes, itertools.repeat(item_bytes))
+    with parallelz.using(client), quiet_imap(fit, itertools.count(), items) as results:
+        next(results)
+        assert 20 <= len(os.listdir(tmp_path)) <= 30
+        assert [number for number, _ in itertools.islice(results, 40)] == [*range(1, 41)]
+
+
+@pytest.mark.process
+def test_imap_ends_its_workers_and_its_bar_with_the_last_result(capsys):
+    results = parallelz.imap(lambda _: os.getpid(), "abc", n=1, chunksize=2)
+    pids = dict(zip("abc", results, strict=False))
+    assert not psutil.pid_exists(pids["c"])
+    assert "3/3" in capsys.readouterr().err
+
+
+@pytest.mark.process
+def test_imap_does_not_trust_a_length(client):
+    class Estimated:
+        def __len__(self):
+            return 2
+
+        def __iter__(self):
+            return iter(range(4))
+
+    with parallelz.using(client):
+        assert [*quiet_imap(abs, Estimated())] == [0, 1, 2, 3]
+        results = quiet_imap(pow, [2], itertools.count(3), strict=True)
+        assert next(results) == 8
+        with pytest.raises(ValueError, match="longer"):
+            next(results)
+
+
+@pytest.mark.process
+def test_a_prompt_keeps_finished_results(client, monkeypatch):
+    def advice_after(items):
+        with parallelz.using(client), pytest.raises(ZeroDivisionError) as raised:
+            quiet_map(lambda x: 6 // x, items, chunksize=9)
+        return raised.value.__notes__[-1]
+
+    monkeypatch.setattr(finished, "running_shell", lambda: None)
+    monkeypatch.setattr(finished, "is_interactive", lambda: True)
+    assert advice_after([1, 0]).endswith("import parallelz; parallelz.finished_results()")
+    monkeypatch.setattr(sys.modules["__main__"], "pz", parallelz, raising=False)
+    assert advice_after([2, 3, 0]).endswith(": pz.finished_results()")
+    advice_after([0])
+    assert parallelz.finished_results() == {0: 3, 1: 2}
+    parallelz.finished_results().clear()
+    monkeypatch.setattr(finished, "is_interactive", lambda: False)
+    assert advice_after([1, 0]).endswith("error.results")
+    with pytest.warns(parallelz.UsageWarning, match="In a script"):
+        assert parallelz.finished_results() == {}
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("presses", "results"), [(1, {0: 6}), (2, {})])
+def test_collecting_survives_one_ctrl_c(client, monkeypatch, presses, results):
+    take = AsyncMapResult._take_finished
+
+    def take_slowly(result):
+        for _ in range(presses):
+            signal.raise_signal(signal.SIGINT)
+        return take(result)
+
+    monkeypatch.setattr(AsyncMapResult, "_take_finished", take_slowly)
+    with parallelz.using(client), pytest.raises(KeyboardInterrupt) as raised:
+        quiet_map(lambda x: 6 // x, [1, 0], chunksize=2)
+    assert raised.value.results == results
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+@pytest.mark.process
+@pytest.mark.filterwarnings("error::parallelz.ParallelzWarning")
+def test_a_map_does_not_leave_its_cluster_in_silence(client, monkeypatch):
+    options = {"threads": 1}
+    parallelz.using(client)
+    with pytest.raises(parallelz.UsageWarning, match="without `with`"):
+        quiet_map(abs, [1])
+    with parallelz.using(client), pytest.raises(parallelz.ClusterWarning, match="`using`"):
+        quiet_map(abs, [1], cluster_options=options)
+    decorated = parallelz.using(client)(quiet_map)
+    monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", '{"n": -1}')
+    assert default_cluster_options() == {"n": parallelz.cores()}
+    with pytest.raises(parallelz.ClusterWarning, match="PARALLELZ_MAP_OPTIONS"):
+        quiet_map(abs, [1], cluster_options=options)
+    for _ in range(2):
+        assert decorated(lambda _: os.getpid(), [0])[0] in client[:].apply_sync(os.getpid)
+
+
+@pytest.mark.filterwarnings("error::parallelz.ParallelzWarning")
+def test_a_misspelt_profile_gets_a_warning(monkeypatch, tmp_path):
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
+    (tmp_path / "profile_batch").mkdir()
+    monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", '{"profile": "bacth"}')
+    for block in (contextlib.nullcontext, parallelz.using):
+        with pytest.raises(parallelz.ClusterWarning, match="Did you mean 'batch'"), block():
+            quiet_map(abs, [1])
+
+
+@pytest.mark.process
+def test_using_takes_a_negative_n():
+    with parallelz.using(n=-parallelz.cores()):
+        assert len({*quiet_map(lambda _: os.getpid(), range(9))}) == 1
