@@ -196,6 +196,14 @@ class Linter:
             copied_generators.clear()
             _warn(findings_of(self._generators.check, name, calls, copies_count, function))
 
+    def check_unsent(
+        self, name: str, calls: Sequence[Call], copies_count: int, function: object
+    ) -> None:
+        """Do `check_calls` for arguments that are not pickled with their calls."""
+        copied_generators.clear()
+        self.check_calls(name, calls)
+        _warn(findings_of(self._generators.check, name, calls, copies_count, function))
+
     def forget_calls(self) -> None:
         """Forget earlier calls, because some were cancelled, and the user may repeat them."""
         self._generators = SentGenerators()

@@ -154,6 +154,8 @@ class Forks:
         function and its sequences. Read iterators before, because they may change variables.
     context
         That of the map.
+    copies
+        Whether its tasks get copies of anything.
 
     Attributes
     ----------
@@ -168,6 +170,7 @@ class Forks:
         *,
         is_for_one_call: bool = False,
         context: object = None,
+        copies: bool = True,
     ) -> None:
         config = config_of(cluster)
         assert config is not None
@@ -176,7 +179,7 @@ class Forks:
         self._thread_count = config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = False
-        may_overlap = not is_for_one_call or any(map(_brings_members, roots))
+        may_overlap = not is_for_one_call or (copies and any(map(_brings_members, roots)))
         if is_for_one_call:
             gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
         heritable, objects = scan_program(resources.kinds() if is_for_one_call else frozenset())

@@ -87,6 +87,7 @@ def imap(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -107,6 +108,7 @@ def imap(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -127,6 +129,7 @@ def imap(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -148,6 +151,7 @@ def imap(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -194,6 +198,7 @@ def imap(
         context,
         cluster_options,
         {**common, **flags},
+        copy,
     )
     call.check("imap")
     results = _run(call, is_ordered=ordered)

@@ -85,6 +85,7 @@ class MapCall(NamedTuple):
     context: object
     cluster_options: Mapping[str, Any] | None
     flags: Mapping[str, Any]
+    copy: bool = True
 
     @property
     def given_flags(self) -> dict[str, Any]:
@@ -110,6 +111,8 @@ class MapCall(NamedTuple):
             )
         if self.chunksize is not None:
             check_chunksize(self.chunksize)
+        if self.copy not in (True, False):
+            raise TypeError(f"copy must be True or False, not {brief_repr(self.copy)}")
         if self.cluster_options and not isinstance(self.cluster_options, Mapping):
             raise TypeError(
                 'cluster_options must be a dict such as {"engines": "slurm"}, not'
@@ -119,6 +122,7 @@ class MapCall(NamedTuple):
         check_lengths(self.sequences, strict=self.strict)
         check_context(self.context)
         own = {"n": self.n, "chunksize": self.chunksize, "strict": self.strict}
+        own["copy"] = None if self.copy else False
         check_keywords(self.f, len(self.sequences), {**self.flags, **own})
         self._warn_of_habits()
 
@@ -157,7 +161,7 @@ class MapCall(NamedTuple):
 
 
 def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
-    own = ("chunksize", "cluster_options", "progress", "return_exceptions", "strict")
+    own = ("chunksize", "cluster_options", "copy", "progress", "return_exceptions", "strict")
     close = difflib.get_close_matches(name, [*own, *flags], 1)
     sentences = (
         f"{method}() got an unexpected keyword argument {name!r}.",

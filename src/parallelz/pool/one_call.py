@@ -64,6 +64,7 @@ def map(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -84,6 +85,7 @@ def map(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -104,6 +106,7 @@ def map(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -125,6 +128,7 @@ def map(
     label: str | None = None,
     chunksize: SupportsIndex | None = None,
     strict: bool | None = None,
+    copy: bool = True,
     context: object = None,
     cluster_options: Mapping[str, Any] | None = None,
     **flags: Unpack[RareOptions],
@@ -176,6 +180,10 @@ def map(
     strict
         As in `zip`, for sequences of different lengths. True: raise ValueError. False: end with
         the shortest. None: the same, with a warning if the lengths are known.
+    copy
+        True: each task gets a fresh copy of its item, and of the data in a `functools.partial`
+        or in the object of a method. False says that tasks only read these. Each worker then
+        keeps one copy, and forks need none.
     context
         ``"spawn"``: workers are no forks. ``"fork"``: forks share the program's connections.
     cluster_options
@@ -210,6 +218,7 @@ def map(
         context,
         cluster_options,
         {**common, **flags},
+        copy,
     )
     call.check("map")
     check_count = _check_count(check, call)

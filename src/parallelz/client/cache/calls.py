@@ -32,6 +32,7 @@ from parallelz.client.cache.surroundings import EngineSurroundings
 from parallelz.client.initializers import state_of_step
 from parallelz.client.maps.imap import Feed, LazyMapIterator
 from parallelz.client.maps.partition import items_named
+from parallelz.client.maps.passing import passed
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
@@ -39,6 +40,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
 from parallelz.client.wire.outgoing.initializers import Origins
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
@@ -54,6 +56,7 @@ from parallelz.serialize.fingerprints.calls import (
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.functions.definitions import observed
+from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.references import Reference
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -112,6 +115,9 @@ class CachedCalls:
         self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
+        self._copies: bool | None = view._copies
+        self._sequences: Sequence[Any] = ()  # of a map whose items stay as they are
+        self._sent: Sequence[Any] = ()  # what is submitted instead of them
         self._found_count = self._count = 0
         self._first_change = ""
         self._use = cache_use_of(self._connection)
@@ -154,7 +160,12 @@ class CachedCalls:
         """Return the function as it is now, for engines that observe its tasks."""
         if self._fixed is None:
             here = self._entries.look()
-            fixed = self._connection.fixed(self._keys.shipped(self._function))
+            function = self._keys.shipped(self._function)
+            if self._copies is not None:
+                function, self._sent = passed(
+                    self._connection, function, self._sequences, copies=self._copies
+                )
+            fixed = self._connection.fixed(function)
             here.prefetch(("inode", name) for _, name in self._entries.stamps)
             inodes = {use: here.inode(use[1]) for use in self._entries.stamps}
             expected, _ = pickling(None, self._keys.expected, self._name, here.cwd, inodes)
@@ -163,6 +174,20 @@ class CachedCalls:
             with contextlib.suppress(OSError):  # now, because tasks may list its parent
                 self._cache.directory.mkdir(0o700, parents=True, exist_ok=True)
         return self._fixed
+
+    def _take_sequences(self, sequences: Sequence[Iterable[object]]) -> None:
+        """Read and send only once what the items share. They must not change any more."""
+        if are_in_memory(sequences):
+            self._sequences = sequences
+            self._keys.read_once(repeated_in(sequences, COUNT_MIN))
+
+    def _call_for(self, miss: _Miss) -> Call:
+        """Return the call to submit, after `_fix`."""
+        if not self._sent:
+            return miss.call
+        kind, args, kwargs = miss.call
+        row = (each[miss.item] for each in self._sent)
+        return kind, (*row, *args[len(self._sequences) :]), kwargs
 
     def apply(self, call: Call) -> CachedResult:
         """Look up or submit a single call."""
@@ -188,7 +213,10 @@ class CachedCalls:
         if streams is not None:
             calls = map(streams.seeded, calls, streams.indices)
         self._read_function()
+        self._take_sequences(sequences)
         places = self._places(calls)
+        self._sequences = self._sent = ()  # the result refers to this object
+        self._keys.read_once({})
         self._report()
         return CachedMapResult(self._connection, places, self._name, self._keeper, **options)
 
@@ -202,6 +230,8 @@ class CachedCalls:
     ) -> LazyMapIterator:
         """Look up or submit each item when it is read; see `LazyMapIterator`."""
         self._read_function()
+        if self._copies is False:
+            self._take_sequences(sequences)
         self._fix()
 
         def submit(call: Call) -> Submission:
@@ -248,7 +278,9 @@ class CachedCalls:
                 add_hits(hits, [each for each in found if not isinstance(each, str)])
                 for call, (key, context), each in zip(group, keys, found, strict=True):
                     if isinstance(each, str):
-                        missing.append(_Miss(len(are_hits), call, key, context, each))
+                        missing.append(
+                            _Miss(self._count + len(are_hits), call, key, context, each)
+                        )
                     are_hits.append(not isinstance(each, str))
         if hits.count and self._are_versions_assumed:
             is_for_one_call = self._connection.linter.is_for_one_call
@@ -295,6 +327,11 @@ class CachedCalls:
                     found[place] = found[place] or former.find(
                         key, keys[place][1], self._use.outputs
                     )
+        if self._copies is False:
+            # Tasks may break their promise, so only such maps find what they have computed.
+            keys = [(digest_of([key, b"copy=False"]), context) for key, context in keys]
+            pairs = zip(found, self._entries.find(keys), strict=True)
+            found = [own or each if isinstance(each, str) else each for each, own in pairs]
         return keys, found
 
     def _submit_missing(self, missing: Sequence[_Miss]) -> list[TaskRef]:
@@ -304,7 +341,7 @@ class CachedCalls:
             for start in range(0, len(missing), self._group_max):
                 group = missing[start : start + self._group_max]
                 with items_named(2, lambda call, _: group[call].item):  # noqa: B023 - used at once
-                    submission = self._submit(self._fix(), *(each.call for each in group))
+                    submission = self._submit(self._fix(), *map(self._call_for, group))
                 places += places_of(submission)
                 self._keeper.watch(
                     submission, [(m.key, m.context, next(stamps)) for m in group]

@@ -89,11 +89,14 @@ class Entries:
             yield [use for each in self._questions_on(context) for use in here.ask(*each)]
 
     def _questions_on(self, context: Context) -> list[Question]:
-        if not (context.texts or context.paths):
+        if not (context.texts or context.paths or context.shared_texts):
             return []
-        texts = (*context.texts,)
-        named = ("named", texts, (*context.paths,))
-        return [named, ("variables", texts)] if self._keys.reads_environment else [named]
+        texts, shared = (*context.texts,), context.shared_texts
+        questions: list[Question] = [("named", texts, (*context.paths,))]
+        questions += (("named", each, ()) for each in shared)
+        if self._keys.reads_environment:
+            questions += (("variables", each) for each in (texts, *shared))
+        return questions
 
     def stamps_of(self, contexts: Iterable[Context]) -> list[Stamps]:
         """Return the stamps of what each call names, to compare them when its task has run."""

@@ -14,7 +14,7 @@ from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.client.wire.outgoing.definitions import Function, original_of
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import TaskOptions
@@ -39,7 +39,7 @@ class SubmittingView(Protocol):
 
 def streams_for(view: SubmittingView, function: Function) -> Streams | None:
     """Return the streams for calls of a function; built-in tasks such as push get none."""
-    return None if isinstance(function, Definition | Fixed) else view._streams
+    return None if isinstance(original_of(function), Definition | None) else view._streams
 
 
 def stream_indices(view: SubmittingView) -> Sequence[int]:

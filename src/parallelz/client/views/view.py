@@ -142,6 +142,7 @@ class View(ABC):
     _streams: Streams | None = None
     _cache: Cache | None = None
     _pool_steps: Initializers | None = None
+    _copies: bool | None = None  # the option `copy` of `parallelz.map`; None: for other calls
     _history_start = 0  # how many tasks the program has removed from `history`
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
@@ -511,6 +512,10 @@ class View(ABC):
         if view._cache is not None:
             return view._cached_calls(f, kind).map(sequences, **how)
         sequences = as_arguments(sequences)
+        if view._copies is not None:
+            from parallelz.client.maps.passing import passed
+
+            f, sequences = passed(self._connection, f, sequences, copies=view._copies)
         return view._map(f, kind, sequences, size, how)
 
     def _check_map(
@@ -774,6 +779,7 @@ class View(ABC):
             See `map_sync`.
         """
         from parallelz.client.maps.imap import Feed, LazyMapIterator, limit_of, submitter_of
+        from parallelz.client.maps.passing import passed, timing_copies
 
         refuse("imap", others)
         self._check_map("imap", f, sequences, bound, strict, label, seed)
@@ -788,9 +794,13 @@ class View(ABC):
             warn_of_downloads(sequences)
             watched = [watching_variables(each, f) for each in sequences]
             return view._cached_calls(f, kind).imap(watched, limit, **how)
+        sent = f
+        if view._copies is False:  # otherwise each item is captured when it is read
+            sent, sequences = passed(self._connection, f, sequences, copies=False)
+        submit = submitter_of(self._connection, sent, view._submitter())
         feed = Feed(
             self._connection.ledger,
-            submitter_of(self._connection, f, view._submitter()),
+            timing_copies(self._connection, sequences, submit) if view._copies else submit,
             sequences,
             chunksize,
             view._streams,

@@ -261,6 +261,7 @@ class Connection:
         self.pump.is_handed_over = self.receipts.covers_all
         inbox.pump, inbox.receipts = self.pump, self.receipts
         inbox.linter = self.linter
+        self.copies_notice = inbox.copies_notice
         inbox.kept_messages = bulk.sender.kept_messages
         self.debuggers = inbox.debuggers = Debuggers(
             self.pump.put_control, registration, self.linter

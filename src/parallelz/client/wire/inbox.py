@@ -47,6 +47,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import FromClient, ToClient
 from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.map_data.copy_time import CopiesNotice
 from parallelz.system.output import footer, log_relay
 from parallelz.warning_categories import ClusterWarning, CorrectnessWarning, DataLossWarning
 
@@ -68,6 +69,7 @@ class Inbox:
         self.linter: Linter
         # Yields what was sent on `bulk`, and will be sent again to a new controller.
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
+        self.copies_notice = CopiesNotice()
         self._loss = ""
         self._warnings: set[str] = set()
         self._logged: dict[str, set[tuple[int, object]]] = {}  # see `_log`
@@ -92,6 +94,8 @@ class Inbox:
                     self._warn_of_directory(message, message.outputs.directory)
                 if message.outputs is not None and message.outputs.warning:
                     self._warn_once(message.outputs.warning)
+                if message.outputs is not None and message.outputs.copy_share:
+                    self.copies_notice.show(message.outputs.copy_share)
                 if message.outputs and message.outputs.records:
                     self._log(message, message.outputs.records)
                 if self._logged:

@@ -22,7 +22,7 @@ from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.flush_interval import PERIOD_S
 from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.results import LoggedResults, Results
-from parallelz.engine.tasks.runner import Outcome, Runner
+from parallelz.engine.tasks.runner import Outcome, Runner, note_copy
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import (
@@ -36,6 +36,7 @@ from parallelz.protocol.slices import (
     payload_of,
 )
 from parallelz.serialize import writable_arrays
+from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
@@ -64,6 +65,16 @@ def _is_large(pickled: Pickled | None) -> bool:
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
     """Return whether a result fits into a column."""
     return type(value) is float or (type(value) is int and value.bit_length() < 64)
+
+
+def _row_of(defined: DefinedFunction, loaded: Loaded) -> Loaded:
+    """Return the arguments for a plain call that has the number of its row; None for others."""
+    if defined.rows is None or type(loaded) is not tuple:
+        return None
+    since_s = time.perf_counter()
+    row = defined.rows.arguments(PLAIN, loaded)
+    note_copy(defined, since_s)
+    return row
 
 
 def _no_room(pickled: Pickled) -> int:
@@ -313,7 +324,7 @@ class BatchRunner:
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
         first, count = self._first, len(self._expected)
         is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
-        if not is_simple or after_task:
+        if not is_simple or after_task or (batch.function and batch.function.rows):
             return None
         arguments, is_single = number_arguments(batch.items[first : first + count])  # type: ignore[arg-type]
         began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
@@ -414,6 +425,8 @@ class BatchRunner:
             # Where one task has printed or failed, and so dropped a group, more will.
             count = RELOADED_COUNT if batch.calls_place else GROUP_COUNT
             batch.calls = load_calls(batch.items, place, count)
+        if defined.rows is not None:
+            return function, map(partial(_row_of, defined), batch.calls)
         wants_writable = defined.is_for_loop or writable_arrays.is_for_all_calls
         if wants_writable and not isinstance(batch.items, Numbers | RangeCalls):
             function = partial(writable_arrays.call_with_writable, function)
@@ -447,7 +460,7 @@ class BatchRunner:
                 self._runner.failed_arguments = args[:-2] if kind & SEEDED else args
                 raise
         task.data, task.buffers = payload_of(batch.items[place])
-        return self._runner.call(task, call)
+        return self._runner.call(task, None if batch.function and batch.function.rows else call)
 
     def _concluded(
         self, task: QueuedTask, value: object, pickled: Pickled | None, started_s: float

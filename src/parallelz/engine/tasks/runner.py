@@ -273,7 +273,7 @@ class Runner:
         if self.is_to_interrupt(task):
             raise KeyboardInterrupt
 
-    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901, PLR0912
+    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901, PLR0912, PLR0915
         """Call the function of a task, whose arguments may be `loaded`; return its value."""
         if task.function is None:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
@@ -282,6 +282,7 @@ class Runner:
             observer.leave()
         if task.session_id != self._client_id:
             self._serve(task.session_id)
+        since_s = time.perf_counter()
         function = task.function.resolve(setups)  # first, because modules may come with it
         kind, args, kwargs = loaded or load_call(task, task.function)
         if is_joint := kind == JOINT:
@@ -293,6 +294,10 @@ class Runner:
         wants_writable = task.function.is_for_loop or writable_arrays.is_for_all_calls
         if (kwargs and kwargs.pop(WRITABLE, False)) or wants_writable:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
+        if task.function.rows is not None:
+            args = task.function.rows.arguments(kind, args)
+        if task.function.is_for_loop:
+            note_copy(task.function, since_s)
         if kind == ACTOR:
             function, kind, args = actors.prepare(task, function, args)
         is_seeded = kind & SEEDED != 0
@@ -312,7 +317,7 @@ class Runner:
         may_refer = (
             not task.data
             or bool(task.inputs)
-            or task.function.has_parts
+            or (task.function.has_parts and task.function.rows is None)
             or may_mention_reference(task.data)
         )
         try:
@@ -321,7 +326,12 @@ class Runner:
                 return self._awaited(value) if type(value) is CoroutineType else value
             if kind in (CHUNK, BOUND_CHUNK):
                 return self._call_chunk(
-                    function, kind, args, kwargs, may_refer=may_refer, is_seeded=is_seeded
+                    function,
+                    kind,
+                    args,
+                    kwargs,
+                    may_refer=may_refer,
+                    copies=is_seeded and task.function.copies,
                 )
             if may_refer:
                 args, kwargs = resolve_references(args, kwargs, self._main.names)
@@ -367,7 +377,7 @@ class Runner:
         kwargs: dict[str, object],
         *,
         may_refer: bool,
-        is_seeded: bool,
+        copies: bool,
     ) -> list[object]:
         sequences = cast("tuple[Sequence[object], ...]", args)
         if kind == BOUND_CHUNK:
@@ -378,7 +388,7 @@ class Runner:
             def function(*items: object) -> object:
                 return with_values(*resolve_references(items, {}, self._main.names)[0])
 
-        call = with_own_arguments(function) if is_seeded else function
+        call = with_own_arguments(function) if copies else function
         self._items = iter(sequences[0])
         try:
             columns = (self._items, *sequences[1:])
@@ -476,6 +486,12 @@ def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
     except Exception as error:
         error.add_note("The engine raised this while it unpickled the arguments of the task.")
         raise
+
+
+def note_copy(function: DefinedFunction, since_s: float) -> None:
+    """Count the time for the data of a map's task, and tell the client if it is too much."""
+    if function.copies and (share := function.copy_time.add(since_s)):
+        output.add_facts(copy_share=share)
 
 
 def _is_unmet(error: BaseException) -> bool:

@@ -26,11 +26,13 @@ class Survey:
     ----------
     is_complete
         Whether everything could be read.
+    size
+        How large the pickle of that would be.
     """
 
     def __init__(self) -> None:
-        scale = SizeCounter()
-        self._pickler = DataPickler(scale, scale.add_buffer)
+        self.size = SizeCounter()
+        self._pickler = DataPickler(self.size, self.size.add_buffer)
         self.is_complete = True
 
     def code_in(self, data: object) -> list[object]:

@@ -693,10 +693,13 @@ class SizeCounter:
     ----------
     written
         The pieces and buffers, if it `keeps` them. They are not copied.
+    nbytes, buffer_bytes
+        The size of everything, and of the buffers alone.
     """
 
     def __init__(self, nbytes_max: int | None = None, *, keeps: bool = False) -> None:
-        self._left = math.inf if nbytes_max is None else nbytes_max
+        self._nbytes_max = math.inf if nbytes_max is None else nbytes_max
+        self.nbytes = self.buffer_bytes = 0
         self.written: list[memoryview] = []
         self._keeps = keeps
 
@@ -707,11 +710,12 @@ class SizeCounter:
 
     def add_buffer(self, buffer: pickle.PickleBuffer) -> None:
         """Count the bytes of a buffer; raise an error if there are too many."""
-        self._add(buffer.raw())
+        self._add(view := buffer.raw())
+        self.buffer_bytes += view.nbytes
 
     def _add(self, data: memoryview) -> None:
-        self._left -= data.nbytes
-        if self._left < 0:
+        self.nbytes += data.nbytes
+        if self.nbytes > self._nbytes_max:
             raise TooLarge
         if self._keeps:
             self.written.append(data)

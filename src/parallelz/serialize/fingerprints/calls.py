@@ -30,6 +30,7 @@ from parallelz.serialize.fingerprints.agreement import (
     digest_of_part,
     parts_behind,
 )
+from parallelz.serialize.fingerprints.arguments import ArgumentHasher
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.environment import state_of_file
 from parallelz.serialize.fingerprints.found_by_name import (
@@ -43,7 +44,6 @@ from parallelz.serialize.fingerprints.uses import Use, working_directory
 from parallelz.serialize.fingerprints.values import (
     DIGEST_BYTES,
     PLAIN_TYPES,
-    ValueHasher,
     plain_bytes,
 )
 from parallelz.serialize.functions.quoted_names import IN_SCRIPT
@@ -78,6 +78,7 @@ class Context(NamedTuple):
     texts: Collection[str] = ()
     paths: Collection[str] = ()  # as they were given
     unique: Mapping[int, str] = MappingProxyType({})  # names in `_unique` by the objects' ids
+    shared_texts: Sequence[tuple[str, ...]] = ()  # further ones, which many calls have
 
 
 NO_CONTEXT = Context()
@@ -138,7 +139,7 @@ class CallKeys:
             self.digest = DIGEST_START + self.digest[len(DIGEST_START) :]
         self.context = _context_of(found, self.digest)
         self.reads_environment = function is os.getenv or bool(READ_ENVIRONMENT & found.words)
-        self._hasher = ValueHasher(self._name_of, found.hasher.seen, is_former=is_former)
+        self._hasher = ArgumentHasher(self._name_of, found.hasher.seen, is_former=is_former)
         self._others: dict[object, tuple[str, Context, object]] = {}  # code in arguments
         self._met: list[Context] = []  # of the code in the latest call
         self._made, self._repeats = KeyTable(), Counter[bytes]()
@@ -180,6 +181,10 @@ class CallKeys:
                 with contextlib.suppress(CannotCache):  # these tasks' results are not stored
                     self.code_states[OF_SCRIPT + name] = self._name_of(value).encode()
                     self._shipped_names.add(name)
+
+    def read_once(self, values: Mapping[int, object]) -> None:
+        """Name the objects, by their ids, that many calls have and that do not change."""
+        self._hasher.read_once(values)
 
     def look_again(self) -> None:
         """Forget the files and arrays of earlier calls, because they may have changed."""
@@ -233,11 +238,16 @@ class CallKeys:
         values = None if kwargs else args if _are_plain(map(type, args)) else self._flat(args)
         if values is None:
             key, context = self._key_of_objects((args, kwargs) if kwargs else (args,))
+            if self._hasher.shared_texts:
+                context = context._replace(shared_texts=self._hasher.shared_texts)
         else:
             key = hashlib.blake2b(plain_bytes(args), digest_size=DIGEST_BYTES).digest()
             if str in map(type, values):
                 context = Context([each for each in values if type(each) is str])
-        if context.texts and (texts := self._quoted.candidates(context.texts)):
+        if context.texts or context.shared_texts:
+            texts = self._quoted.candidates(
+                itertools.chain(context.texts, *context.shared_texts)
+            )
             digests = sorted({each for text in texts for each in self._digests_behind(text)})
             key = digest_of([key, *digests]) if digests else key
         if key in self._repeats or not self._made.add(key):
@@ -281,7 +291,7 @@ class CallKeys:
     def _key_of_objects(self, arguments: object) -> tuple[bytes, Context]:
         hasher, states = self._hasher, self._file_states
         hasher.seen, hasher.paths, hasher.guarded, self._met = {}, {}, [], []
-        hasher.texts = set()
+        hasher.texts, hasher.shared_texts = set(), ()
         key = hasher.digest(arguments, "an argument")
         if hasher.guarded:  # only a fingerprint knows what they require
             key = digest_of([key, self._name_of(tuple(hasher.guarded)).encode()])

@@ -19,6 +19,7 @@ import contextlib
 import importlib
 import io
 import pickle
+import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from operator import attrgetter
@@ -40,6 +41,8 @@ from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.functions.initializers import WithSteps
 from parallelz.serialize.functions.object_graph import Graph
+from parallelz.serialize.map_data.copy_time import CopyTime
+from parallelz.serialize.map_data.rows import Rows, RowSource
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.mutable_members import overlap
@@ -53,6 +56,7 @@ from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.references import Reference
+from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.signals.signal_errors import has_dumped
 
 _BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
@@ -181,6 +185,16 @@ def with_program_seeds(definition: Definition, modules: Sequence[str]) -> Defini
     return _wrapped(definition, partial(_WithProgramSeeds, modules), definition.parts)
 
 
+def with_rows(
+    definition: Definition, source: RowSource, shared: Definition | None
+) -> Definition:
+    """Return the definition of the same function, with what its calls refer to."""
+    parts = definition.parts
+    if shared is not None:
+        source, parts = source._replace(shared=shared.digest), (*parts, shared)
+    return _wrapped(definition, partial(_WithRows, source), parts)
+
+
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
@@ -229,6 +243,14 @@ class _ForLoop(NamedTuple):
     buffers: Sequence[memoryview]
 
 
+class _WithRows(NamedTuple):
+    """A pickled function, and where its tasks find their arguments."""
+
+    source: RowSource
+    data: bytes
+    buffers: Sequence[memoryview]
+
+
 class _WithClasses(NamedTuple):
     """A pickled function, and the pickled classes that the arguments of its calls need."""
 
@@ -238,6 +260,10 @@ class _WithClasses(NamedTuple):
 
 
 # -- on the engine ------------------------------------------------------------------------
+
+
+_with_one_copy: weakref.WeakSet[DefinedFunction] = weakref.WeakSet()
+"""The functions of maps with ``copy=False``. Each new one frees the copies of the others."""
 
 
 class Setups(Protocol):
@@ -263,6 +289,10 @@ class DefinedFunction:
     is_for_loop
         Whether its tasks get writable arrays, and a chunk that fails reports the results of its
         earlier items. Known after `resolve`.
+    rows
+        Has the data that its calls refer to. Known after `resolve`.
+    copies
+        Whether each task gets its own copy of its data. Known after `resolve`.
     """
 
     def __init__(
@@ -280,6 +310,9 @@ class DefinedFunction:
         self.expected = b""
         self.program_seeds: Sequence[str] = ()
         self.is_for_loop = False
+        self.rows: Rows | None = None
+        self.copies = True
+        self.copy_time = CopyTime()
         self._pickled: Payload | None = Payload(data, tuple(frames))
         self._is_for_many = False
         self._loaded: object = None
@@ -378,6 +411,8 @@ class DefinedFunction:
         """Forget the function, whose modules are dropped; the next call unpickles it again."""
         self._loaded, self._pickled, self._again = None, self._inner, None
         self._copyable = None
+        if self.rows is not None:
+            self.rows.forget()
 
     def clear(self) -> None:
         """Forget the function and its global values, if it can be unpickled again."""
@@ -407,15 +442,27 @@ class DefinedFunction:
             loaded, wrapped.function = wrapped.function, None
         if isinstance(loaded, Named):
             loaded = attrgetter(loaded.qualname)(importlib.import_module(loaded.module))
+        elif not self.copies:
+            self._inner = pickled
+            if self.rows is not None:
+                self.rows.take_from(loaded)
         elif is_function and may_change(loaded) and (_is_small(pickled) or _writes(loaded)):
-            self._again = pickled
-            self._carries_globals = _overlaps(loaded, self._globals.injected.values())
-            namespace = self._injected_globals.namespace
-            if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
-                self._copyable = wrapped
+            self._prepare_copies(loaded, pickled, wrapped)
         self._loaded, self._pickled = loaded, None
         if is_function and _is_small(pickled):
             self._inner = pickled
+
+    def _prepare_copies(
+        self, loaded: object, pickled: Payload, wrapped: Copyable | None
+    ) -> None:
+        """Keep what `_load_again` needs to give each further task its own function."""
+        if pickled.nbytes > VALUE_BYTES_MAX:  # a task copies only the pages that it writes
+            pickled = Payload(pickled.data, for_many_readers(pickled.buffers))
+        self._again = pickled
+        self._carries_globals = _overlaps(loaded, self._globals.injected.values())
+        namespace = self._injected_globals.namespace
+        if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
+            self._copyable = wrapped
 
     def _unwrap(self, loaded: object) -> Payload | None:
         """Keep what a wrapper has brought, and return its content; None if it is no wrapper."""
@@ -428,6 +475,8 @@ class DefinedFunction:
             self.expected = loaded.expected
         elif type(loaded) is _WithProgramSeeds:
             self.program_seeds = loaded.modules
+        elif type(loaded) is _WithRows:
+            self._take_rows(loaded.source)
         elif type(loaded) is _ForLoop:
             self.is_for_loop = True
             self._injected_globals.unassign(loaded.assigned)
@@ -435,12 +484,23 @@ class DefinedFunction:
             return None
         return Payload(loaded.data, loaded.buffers)
 
+    def _take_rows(self, source: RowSource) -> None:
+        if source.columns or source.is_carried or source.shared:
+            self.rows = Rows(
+                source, _find_part(source.shared)._pickled if source.shared else None
+            )
+        self.copies = not source.map_id
+        if not self.copies:
+            for earlier in [*_with_one_copy]:
+                earlier.clear()
+            _with_one_copy.add(self)
+
     def _load_again(self, pickled: Payload) -> None:
         """Unpickle the function as it was sent. Global values stay, unless it carries some."""
         self._loaded = None  # frees its memory first
         if self._copyable:
             self.inject()  # a `__setstate__` needs its class and globals as they were sent
-        with self._loading(None):
+        with self._loading(None), collection_paused():
             loaded = self._copyable.copy() if self._copyable else payload.load(*pickled)
         self._loaded = loaded.function if type(loaded) is Copyable else loaded
         if self._carries_globals:

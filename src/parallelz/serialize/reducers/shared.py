@@ -115,13 +115,8 @@ def reduce_shared_array(array: Any, copy: Callable[[], object]) -> tuple[object,
     copy
         Returns how to copy it.
     """
-    owner = array.base
-    while type(owner) in (type(array), memoryview):
-        owner = owner.obj if type(owner) is memoryview else owner.base
     # Results are copied, because their engine may end.
-    if owner is None or is_on_engine() or not (is_handle(owner) and array.flags.writeable):
-        return None
-    if not array.size or (isinstance(owner, mmap.mmap) and not _shared_block(owner)):
+    if is_on_engine() or (owner := shared_owner(array)) is None:
         return None
     offset = array.__array_interface__["data"][0] - address_of(owner)
     if (forks := heirs.get()) is not None and forks.heritage.has(owner):
@@ -134,6 +129,16 @@ def reduce_shared_array(array: Any, copy: Callable[[], object]) -> tuple[object,
     arena, start = internals.place_of_shared_ctype(owner)
     memory = Descriptor(owner, memory_of_arena(arena), is_optional=True)
     return (attach_array, (memory, array.dtype, start + offset, array.strides, copy()))
+
+
+def shared_owner(array: Any) -> Any:  # noqa: ANN401 - of numpy
+    """Return the owner of an array's memory if processes write to it together, or None."""
+    owner = array.base
+    while type(owner) in (type(array), memoryview):
+        owner = owner.obj if type(owner) is memoryview else owner.base
+    if owner is None or not (is_handle(owner) and array.flags.writeable and array.size):
+        return None
+    return None if isinstance(owner, mmap.mmap) and not _shared_block(owner) else owner
 
 
 class Detached(bytes):

@@ -1,0 +1,303 @@
+"""Decides how the data of `parallelz.map` reaches its tasks; see `serialize.map_data`.
+
+Samples only decide which way is quicker. Whether a way keeps all references between objects is
+checked for every item, and if it does not, each call is pickled whole, as for any view.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property, partial
+from itertools import chain, islice
+from types import FunctionType
+from typing import Any
+
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.arguments import pickling
+from parallelz.client.wire.outgoing.call_pickler import CallPickler
+from parallelz.client.wire.outgoing.definitions import Fixed
+from parallelz.client.wire.outgoing.slicing import are_in_memory, calls_of, known_count
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.queries import chunked
+from parallelz.errors import SerializationError
+from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
+from parallelz.protocol.safe_strings import printable
+from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.serialize.by_value.captured import Survey, members_of
+from parallelz.serialize.by_value.inherited import Comparison, Inherited, comparing
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
+from parallelz.serialize.conditions import dependent
+from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.functions.definitions import define, with_rows
+from parallelz.serialize.functions.whole_script import call_with_script
+from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
+from parallelz.serialize.map_data.copy_time import CopyTime
+from parallelz.serialize.map_data.rows import RowSource, is_plain_array
+from parallelz.serialize.map_data.shared_values import (
+    COUNT_MIN,
+    Row,
+    SharedPickles,
+    SharedValue,
+    fields_of,
+    objects_in,
+    repeated_in,
+    with_placeholders,
+)
+from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Call, dump, members_of_classes
+from parallelz.serialize.reducers.table import by_name, copied_generators
+from parallelz.system.memory.gc_pause import collection_paused
+
+SAMPLE_COUNT = 4
+SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for all items
+BUSY_SHARE = 0.8  # a program that pickles for less of its time may still keep its workers busy
+
+Passed = tuple[Fixed, Sequence[Any]]
+"""The function and the sequences to submit; no sequences if the items travel as they are."""
+
+
+def passed(
+    connection: Connection,
+    function: Any,  # noqa: ANN401 - any callable
+    sequences: Sequence[Any],
+    *,
+    copies: bool,
+) -> tuple[Any, tuple[Any, ...]]:
+    """Return the function and the sequences to submit for a map."""
+    columns = sequences if are_in_memory(sequences) and known_count(sequences) else ()
+    with collection_paused():
+        plan = _Plan(connection, function, columns, copies=copies)
+        (function, sent), _ = pickling(None, plan.passed)
+    return function, (*(sent or sequences),)
+
+
+def timing_copies(
+    connection: Connection, sequences: Sequence[Any], submit: Callable[..., Submission]
+) -> Callable[..., Submission]:
+    """Return `submit` with a notice, for a lazy map whose pickling holds up its workers."""
+    copy_time = CopyTime(BUSY_SHARE)
+
+    def timed(*calls: Call) -> Submission:
+        since_s = time.perf_counter()
+        submission = submit(*calls)
+        share = copy_time.add(since_s)
+        if share and (connection.definitions.heritage or repeated_in(sequences, COUNT_MIN)):
+            connection.copies_notice.show(share)
+        return submission
+
+    return timed if are_in_memory(sequences) else submit
+
+
+class _Plan:
+    """The way for one map. Without `columns`, only its function is concerned."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        function: Any,  # noqa: ANN401 - any callable
+        columns: Sequence[Any],
+        *,
+        copies: bool,
+    ) -> None:
+        self._connection, self._definitions = connection, connection.definitions
+        self._function, self._columns, self._copies = function, columns, copies
+        self._numbers = range(min(map(len, columns), default=0))
+        self._source = RowSource("" if copies else secrets.token_hex(8))
+        heritage = self._definitions.heritage
+        self._heritage = heritage if heritage and heritage.is_for_one_call else None
+
+    def passed(self) -> Passed:
+        if self._heritage and not self._copies:
+            return self._by_number() if self._may_inherit() else self._as_they_are()
+        if not self._columns or (
+            self._copies and self._read(self._sample).size.nbytes < SMALL_BYTES_MAX
+        ):
+            return self._as_they_are()
+        if self._has_stand_ins():
+            return self._as_they_are()
+        shared, records = self._shared(), dict[int, object]()
+        rows = (
+            with_placeholders(self._rows(), shared.placeholders, records)
+            if shared.values
+            else []
+        )
+        is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
+        if not self._copies and (is_entangled or self._overlaps_function(rows or self._rows())):
+            return self._carried()
+        if is_entangled:
+            return self._as_they_are()
+        if self._may_inherit() and self._forks_should_copy(shared, rows or self._rows()):
+            return self._by_number(shared)
+        if not rows:
+            return self._as_they_are()
+        return self._with_source(self._source, shared), [*zip(*rows, strict=True)]
+
+    # -- the ways --------------------------------------------------------------------------
+
+    def _as_they_are(self) -> Passed:
+        return self._fixed if self._copies else self._with_source(self._source), ()
+
+    def _by_number(self, shared: SharedPickles | None = None) -> Passed:
+        assert self._heritage is not None
+        source = self._source._replace(
+            columns=[Inherited(self._heritage, each) for each in self._columns],
+            shared_ids=[*shared.placeholders] if shared else (),
+        )
+        self._check_unsent()
+        return self._with_source(source, shared), [self._numbers]
+
+    def _carried(self) -> Passed:
+        """Send all items with the function, so that one copy has all their references."""
+        if self._read(self._columns).size.nbytes > DEFINITIONS_BYTES_MAX:
+            return self._as_they_are()
+        self._check_unsent()
+        self._fixed = self._fix(partial(call_with_script, [*self._columns], self._function))
+        return self._with_source(self._source._replace(is_carried=True)), [self._numbers]
+
+    def _with_source(self, source: RowSource, shared: SharedPickles | None = None) -> Fixed:
+        definition, part = self._fixed.definition, None
+        if shared and shared.values:
+            part = define("data", shared.joined())
+            definition = self._definitions.with_classes(definition, shared.classes)
+            call = (PLAIN, (*shared.values,), dict[str, object]())
+            self._definitions.versions.note_arguments(definition.name, call)
+            self._connection.linter.check_unsent(definition.name, [call], 2, self._function)
+        return self._fixed._replace(definition=with_rows(definition, source, part))
+
+    @cached_property
+    def _fixed(self) -> Fixed:
+        heritage, function = self._heritage, self._function
+        if heritage is None or self._copies:
+            return self._fix(function)
+        if type(function) is partial and function.func is call_with_script:
+            function = function.args[1]  # forks have the whole script
+        found = Comparison(heritage).reference(function)
+        if found is None or isinstance(function, FunctionType | dependent):
+            return self._fix(function)
+        linter = self._connection.linter
+        with comparing(Comparison(heritage)):
+            definition = define(printable(name_of(function)), linter.checking(dump, found))
+            linter.check_function(function, definition)
+            ids = members_of(function).keys() if heritage.may_overlap else set[int]()
+        return Fixed(self._definitions.of(definition), function, ids)
+
+    def _fix(self, function: Callable[..., object]) -> Fixed:
+        definition = self._definitions.of(function)
+        return Fixed(definition, function, self._definitions.ids_reached_by(function))
+
+    def _check_unsent(self) -> None:
+        calls = [*islice(calls_of(PLAIN, self._columns), SAMPLE_STEP_MIN)]
+        name = self._fixed.definition.name
+        self._connection.linter.check_unsent(name, calls, 1, self._function)
+
+    # -- what the items consist of ---------------------------------------------------------
+
+    def _rows(self) -> Iterator[Row]:
+        return zip(*self._columns, strict=False)
+
+    @cached_property
+    def _sample(self) -> list[Row]:
+        step = max(len(self._numbers) // SAMPLE_COUNT + 1, SAMPLE_STEP_MIN)
+        return [tuple(each[k] for each in self._columns) for k in self._numbers[::-step]]
+
+    def _read(self, data: object) -> Survey:
+        survey = Survey()
+        with comparing(self._definitions.comparison()):
+            survey.code_in(data)
+        return survey
+
+    def _has_stand_ins(self) -> bool:
+        """Return whether items only get their values in a call, as the results of tasks do."""
+        arguments = objects_in(self._columns)
+        kinds = {*map(type, arguments)}
+        if not kinds <= SIMPLE_TYPES:
+            kinds.update(map(type, chain.from_iterable(map(fields_of, arguments))))
+        return any(str(each.__module__).startswith("parallelz.") for each in kinds)
+
+    def _may_inherit(self) -> bool:
+        if self._heritage is None or all(type(each) is range for each in self._columns):
+            return False
+        return all(map(self._heritage.has, self._columns)) and not self._has_stand_ins()
+
+    def _shared(self) -> SharedPickles:
+        """Pickle the values that are cheaper to send to every host than with their items."""
+        hosts = {each.peer.host_id for each in [*self._connection.ledger.engines.values()]}
+        values: Iterable[Any] = repeated_in(
+            self._columns, max(len(hosts) + 1, COUNT_MIN)
+        ).values()
+        if self._heritage and not self._fixed.ids:  # forks copy these without any pickle
+            values = [k for k in values if not is_plain_array(k) or k.nbytes > VALUE_BYTES_MAX]
+        shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
+        with comparing(self._definitions.comparison()):
+            for value in values:
+                if shared.nbytes > DEFINITIONS_BYTES_MAX:
+                    break
+                try:
+                    self._connection.linter.checking(shared.add, value, bytes_min)
+                except SerializationError:  # it comes again, with the number of its item
+                    return SharedPickles()
+        return shared
+
+    def _forks_should_copy(self, shared: SharedPickles, rows: Iterable[Row]) -> bool:
+        """Return whether forks should copy their rows, which is slower for small ones."""
+        copied_generators.clear()
+        rest = self._read(with_placeholders(self._sample, shared.placeholders, {}))
+        if not rest.is_complete or copied_generators:  # sending them gives the messages
+            return False
+        if self._fixed.ids and rest.size.buffer_bytes < rest.size.nbytes / 2:
+            return False  # looking for an overlap would take as long as sending them
+        is_large = rest.size.nbytes >= SMALL_BYTES_MAX * len(self._sample)
+        return is_large and not self._overlaps_function(rows)
+
+    # -- references that must stay ---------------------------------------------------------
+
+    def _overlaps_function(self, rows: Iterable[Row]) -> bool:
+        if not self._fixed.ids:
+            return False
+        joint = CallPickler(self._definitions, self._fixed, ())
+        with comparing(joint.comparison):
+            return any(map(joint.shares, _objects_of(rows)))
+
+    def _is_entangled(self, shared: SharedPickles, rows: list[Row], records: Members) -> bool:
+        """Return whether a task would reach a part of a shared value in a second way.
+
+        The same goes for the `records` that have got placeholders.
+        """
+        members: Members = {}
+        for each in shared.members:
+            members |= each
+        if len(members) < sum(map(len, shared.members)) and _meet(shared, rows):
+            return True
+        if not (members.keys().isdisjoint(records) and self._fixed.ids.isdisjoint(records)):
+            return True
+        ids = {*records, *members_of_classes(shared.classes)}
+        with comparing(self._definitions.comparison()):
+            for rest in map(members_of, _objects_of(rows)):
+                if overlap(members, rest) or not ids.isdisjoint(rest):
+                    return True
+        return self._overlaps_function([(*shared.values,)])
+
+
+def _objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:
+    """Yield the arguments that may have members, in groups, so that memory stays bounded."""
+    skipped = {*SIMPLE_TYPES, SharedValue}
+    objects = (each for each in chain.from_iterable(rows) if type(each) not in skipped)
+    return map(list, chunked(objects, SLICE_COUNT_MAX))
+
+
+def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
+    """Return whether one row has several of the shared values that overlap others."""
+    counts = Counter(chain.from_iterable(shared.members))
+    overlapping = {
+        number
+        for number, members in enumerate(shared.members)
+        if any(counts[key] > 1 and by_name(each) is None for key, each in members.items())
+    }
+    for row in rows:
+        values = chain(row, *map(fields_of, row))
+        if len(overlapping & {k.number for k in values if type(k) is SharedValue}) > 1:
+            return True
+    return False

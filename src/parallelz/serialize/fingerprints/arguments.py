@@ -1,0 +1,71 @@
+"""Computes the digests of many calls, and reads only once what their arguments share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from parallelz.serialize.fingerprints.values import ValueHasher
+
+
+class _Reading(NamedTuple):
+    """What reading a value has given. That depends on how many objects came before it."""
+
+    first_count: int
+    stream: bytearray
+    texts: tuple[str, ...]
+    code: dict[int, object]
+    reader: ValueHasher
+
+
+class ArgumentHasher(ValueHasher):
+    """Gives the same digests as its base class, by replaying the bytes of shared values.
+
+    Attributes
+    ----------
+    shared_texts
+        The strings of each shared value that it has met. They are not added to `texts`.
+    """
+
+    shared_texts: tuple[tuple[str, ...], ...] = ()
+    _shared: Mapping[int, object] = {}
+
+    def read_once(self, values: Mapping[int, object]) -> None:
+        """Name the shared values, by their ids."""
+        self._shared = values
+        self._readings: dict[int, _Reading] = {}
+
+    def _add(self, value: Any) -> None:  # noqa: ANN401 - any object
+        if id(value) not in self._shared or id(value) in self.seen or not self._replay(value):
+            super()._add(value)
+
+    def _replay(self, value: object) -> bool:
+        """Add a shared value, unless the call has met a part of it already."""
+        reading = self._readings.get(id(value))
+        if reading is None or reading.first_count != self._count:
+            reading = self._readings[id(value)] = self._read(value)
+        reader = reading.reader
+        if not reader.seen.keys().isdisjoint(self.seen.keys()):
+            return False
+        self._write(reading.stream)
+        self._count = reader._count
+        self.seen |= reader.seen
+        self.shared_texts += (reading.texts,) if reader.texts else ()
+        self.paths |= reader.paths
+        self.guarded += reader.guarded
+        for code in reading.code.values():  # so that the caller notes it for this call, too
+            self._name_of(code)
+        return True
+
+    def _read(self, value: object) -> _Reading:
+        stream, met = bytearray(), dict[int, object]()
+
+        def name_of(code: object) -> str:
+            met[id(code)] = code
+            return self._name_of(code)
+
+        reader = ValueHasher(name_of, self._outer, is_former=self._is_former)
+        reader._write, reader._label, reader._count = stream.extend, self._label, self._count
+        reader.arrays, reader._reducers = self.arrays, self._reducers
+        reader._add(value)
+        return _Reading(self._count, stream, (*reader.texts,), met, reader)

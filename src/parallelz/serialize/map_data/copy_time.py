@@ -1,0 +1,58 @@
+"""Measures how much of a map's time goes into the copies of its data."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+from parallelz.system.output import footer, streams
+
+LOST_S_MAX = 5.0
+
+
+class CopyTime:
+    """The time that one process spends on the copies of one map."""
+
+    def __init__(self, share_min: float = 0.5) -> None:
+        self._share_min = share_min
+        self._began_s: float | None = None
+        self._lost_s = 0.0
+        self._has_told = False
+
+    def add(self, since_s: float) -> float:
+        """Count the time since a reading of `time.perf_counter`.
+
+        Returns
+        -------
+        float
+            The share of the copies, once, if they have taken long and most of the time. Else 0.
+        """
+        now_s = time.perf_counter()
+        if self._began_s is None:  # the first copy imports libraries, so it does not count
+            self._began_s = now_s
+            return 0.0
+        self._lost_s += now_s - since_s
+        total_s = now_s - self._began_s
+        if self._has_told or self._lost_s < max(LOST_S_MAX, total_s * self._share_min):
+            return 0.0
+        self._has_told = True
+        return self._lost_s / total_s
+
+
+class CopiesNotice:
+    """Tells the user once, however many workers report their share."""
+
+    def __init__(self) -> None:
+        self._is_shown = False
+
+    def show(self, share: float) -> None:
+        """Write a line, which is no warning, so that ``-W error`` does not end the map."""
+        if self._is_shown:
+            return
+        self._is_shown = True
+        with contextlib.suppress(OSError, ValueError), footer.hidden():
+            streams.write(
+                "stderr",
+                f"This map spends {100 * share:.0f} % of its time on copying its data for each"
+                " task. If the tasks only read that data, pass copy=False.\n",
+            )
