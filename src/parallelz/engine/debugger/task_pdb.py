@@ -45,7 +45,9 @@ class TaskDebugger(Pdb):
         if running_shell() is None:  # a fork of IPython has inherited one
             current_shell()  # otherwise IPython creates one for a terminal
         # SIGINT has a handler of the engine.
-        super().__init__(completekey, stdin, stdout, nosigint=True, **options)
+        super().__init__(
+            completekey=completekey, stdin=stdin, stdout=stdout, nosigint=True, **options
+        )
         self.use_rawinput = False
         self._remote_io = stdout
         self._wait_for_user = wait_for_user
@@ -62,6 +64,8 @@ class TaskDebugger(Pdb):
         talk = self._remote_io
         self._use_theme(talk.theme)
         talk.complete = self._completions
+        if isinstance(tb_or_exc, BaseException) and not hasattr(self, "do_exceptions"):
+            tb_or_exc = tb_or_exc.__traceback__  # older debuggers take no exception
         before = sys.stdin
         try:
             sys.stdin = talk

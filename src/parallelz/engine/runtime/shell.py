@@ -88,11 +88,11 @@ class RecentCells(CachingCompiler):
     def cache(self, transformed_code: str, number: int = 0, raw_code: str | None = None) -> str:
         """Return the file name of a cell and keep its source lines."""
         name = super().cache(transformed_code, number, raw_code)
-        vars(self).setdefault("_filename_map", {}).pop(name, None)  # IPython 7 has none
-        self._filename_map[name] = number  # at the end
-        if len(self._filename_map) > CELLS_COUNT_MAX:
-            oldest = next(iter(self._filename_map))
-            del self._filename_map[oldest]
+        cells = vars(self).setdefault("_filename_map", {})  # IPython 7 has none
+        cells[name] = cells.pop(name, number)  # moves it to the end
+        if len(cells) > CELLS_COUNT_MAX:
+            oldest = next(iter(cells))
+            del cells[oldest]
             linecache.cache.pop(oldest, None)
         return name
 
