@@ -120,3 +120,5 @@ def test_what_is_said_of_an_option_comes_from_its_declaration() -> None:
 def test_a_value_that_makes_no_sense_is_refused_by_the_name_it_was_given() -> None:
     with pytest.raises(ClusterError, match=r"^memory_limit: 'much' is not a size"):
         changed(EngineOptions(), {"memory_limit": "much"})
+    with pytest.raises(ClusterError, match=r"^memory_limit: .* 2 bytes: give a unit"):
+        changed(EngineOptions(), {"memory_limit": 2})

@@ -79,6 +79,9 @@ def test_displays_breakpoints_and_errors_in_a_notebook():
         assert (shown.count("a month"), shown.count("was skipped")) == (12, 1)
         assert "TypeError" in run("parallelz.map(double, [1], n=1)", "x = None", "c")
         assert "TypeError" in run("%tb")
+        run("%pdb on\nimport random\nrandom.seed(1)")
+        assert "pass seed=" in run("parallelz.map(lambda _: random.random(), [1], n=1)")
+        assert "424242" in run("parallelz.map(lambda x: 1 / x, [0], n=1)", "p 424241 + 1", "q")
     finally:
         client.shutdown(reply=True, timeout=TIMEOUT_S)
         client.stop_channels()
