@@ -64,6 +64,8 @@ class Host:
         self.end_s = math.inf  # of its job, if another job would replace it
         self.warned: set[SessionId] = set()  # of its loss, since an engine last joined
         self._core_count = 0
+        self._booked_excess = 0  # `_excess` of `booked`
+        self._unreserved_core_count = 0
 
     @property
     def core_count(self) -> int:
@@ -75,6 +77,22 @@ class Host:
         self.engines[engine.id] = engine
         self.warned.clear()
         self._core_count = max(self._core_count, engine.info.peer.core_count)
+        self.recount()
+
+    def recount(self) -> None:
+        """Add up the reservations after a change, so that comparing many hosts is cheap."""
+        self._booked_excess = self._excess(self.booked)
+        free_count = len(self.engines) - len({*self.booked.values()})
+        spare = max(free_count * self.core_count - self._booked_excess, 0)
+        self._unreserved_core_count = spare // max(len(self.engines), 1)
+
+    def is_booked_out(self, task: Batch) -> bool:
+        """Return whether the reservations alone leave no room for a task."""
+        needs = task.options or NO_OPTIONS
+        return not task.runs_alone and (
+            needs.core_count > self._unreserved_core_count
+            or needs.memory_bytes > max(self.memory_bytes - self.reserved_bytes, 0)
+        )
 
     def is_large_enough(self, task: Batch) -> bool:
         """Return whether a task would fit if nothing else ran here."""
@@ -109,10 +127,20 @@ class Host:
 
     def owed_count(self, tasks: Iterable[Batch]) -> int:
         """Return how many engines these tasks need besides their own."""
+        return -(-self._excess(tasks) // self.core_count)
+
+    def owed_count_with(self, tasks: Iterable[Batch]) -> int:
+        """Return `owed_count` of these tasks together with the booked ones."""
+        return -(-(self._booked_excess + self._excess(tasks)) // self.core_count)
+
+    def _excess(self, tasks: Iterable[Batch]) -> int:
+        """Return the cores that tasks need beyond their shares, times the number of engines."""
         count, core_count = len(self.engines), self.core_count
-        wanted = (core_count if t.runs_alone else options_of(t).core_count for t in tasks)
-        beyond = (max(each * count - core_count, 0) for each in wanted)
-        return -(-sum(beyond) // core_count)
+        excess = 0
+        for task in tasks:
+            wanted_count = core_count if task.runs_alone else options_of(task).core_count
+            excess += max(wanted_count * count - core_count, 0)
+        return excess
 
     def idle_engines(self) -> list[Engine]:
         """Return the engines without tasks, including those that are held."""
@@ -172,6 +200,7 @@ class Hosts:
             self.release(batch, engine)
         host = self.of.pop(engine.id)
         del host.engines[engine.id]
+        host.recount()
         host.usage.pop(engine.id, None)
         if not host.engines:
             del self.by_key[host.key]
@@ -195,6 +224,7 @@ class Hosts:
         """Reserve what a placed task needs."""
         host, needs = self.of[engine.id], options_of(task)
         host.booked[task] = engine
+        host.recount()
         host.reserved_bytes += needs.memory_bytes
         self._machine_bytes[host.peer.host_id] += needs.memory_bytes
         if group:
@@ -209,6 +239,7 @@ class Hosts:
         self.changed[host] = None
         if host.booked.pop(task, None) is None:
             return
+        host.recount()
         host.reserved_bytes -= needs.memory_bytes
         self._machine_bytes[host.peer.host_id] -= needs.memory_bytes
         if group := self._group_of.pop(task, ""):
@@ -258,7 +289,7 @@ class Hosts:
                 len(engine.info.labels) + len(engine.info.resources),
             )
         )
-        owed = others[: host.owed_count([*host.booked, task] if task else host.booked)]
+        owed = others[: host.owed_count_with([task] if task else [])]
         is_short = any(each.placed.count for each in owed)  # then the first to finish stay idle
         held.update(engine.id for engine in (others if is_short else owed))
         for engine in host.engines.values():
