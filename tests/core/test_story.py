@@ -140,7 +140,8 @@ def test_a_task_that_has_ended() -> None:
     told.hear(lose(0, "killed"), engine_session(0))
     assert told.why(0) == (
         "me-0 finished 1.0 s ago on engine 0:"
-        " failed (engine 0 (pid 100 on host) is gone: killed)"
+        " failed (engine 0 (pid 100 on host) is gone: killed\n"
+        "To run such tasks again on other engines, pass retries=2 to parallelz.map or a view)"
     )
 
 

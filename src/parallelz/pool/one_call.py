@@ -162,7 +162,8 @@ def map(
     cache
         True, a directory or a `Cache`: keep each result on disk, so that the map can resume.
     retries
-        How often to run a failed task again. None: never.
+        How often to run a failed task again. None: never, except that a map with `cache`
+        repeats an item up to three times if its host or job is lost. 0 forbids that, too.
     max_runtime
         Stop a task that runs for longer than this many seconds. None: never.
     return_exceptions
