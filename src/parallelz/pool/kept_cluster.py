@@ -25,6 +25,7 @@ from parallelz.pool.own_cluster import OwnCluster
 from parallelz.pool.workers import Workers, serving
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
+from parallelz.settings import connection_file
 from parallelz.system.processes.forks import disowned_by_forks
 from parallelz.system.processes.inherited_state import inherited_state
 from parallelz.system.processes.pids import process_started
@@ -78,7 +79,7 @@ class _Keeper:
         if (idle := self._swap(None)) is None:
             return None
         is_same = idle.origin == origin and idle.own.size in sizes
-        if is_same and idle.processes == _processes_of(idle.own):
+        if is_same and _has_files(idle.own) and idle.processes == _processes_of(idle.own):
             return idle.own
         _stop(idle)
         return None
@@ -169,6 +170,11 @@ def _is_worker() -> bool:
     """Return whether this process may be one of many, and may end without its exit handlers."""
     module = sys.modules.get("multiprocessing")
     return is_on_engine() or (module is not None and module.parent_process() is not None)
+
+
+def _has_files(own: OwnCluster) -> bool:
+    """Return whether a client can still connect; somebody may have cleaned up ``/tmp``."""
+    return connection_file(own.cluster.profile_dir, own.cluster.cluster_id, "client").exists()
 
 
 def _processes_of(own: OwnCluster) -> object:

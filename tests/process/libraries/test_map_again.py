@@ -5,6 +5,7 @@ import functools
 import json
 import multiprocessing
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -68,12 +69,13 @@ def test_a_cluster_that_differs_or_is_dead_is_replaced_silently(monkeypatch, tmp
         lambda: monkeypatch.setenv("EXPERIMENT", "night"),
         lambda: monkeypatch.syspath_prepend(tmp_path),
         kill_controller,
+        lambda: shutil.rmtree(kept_cluster.keeper._idle.own.cluster.profile_dir / "security"),
     )
     clusters = {workers_of_a_map(1)[0]}
     for change in changes:
         change()
         clusters.add(workers_of_a_map(1)[0])
-    assert len(clusters) == 5
+    assert len(clusters) == 1 + len(changes)
     assert "started again" not in caplog.text
 
 
