@@ -44,7 +44,7 @@ def _differences(
     values: list[Value], place: str, seen: dict[tuple[int, int], object]
 ) -> Iterator[Difference]:
     mapped, plain, *repeats = values
-    if mapped is plain or (id(mapped), id(plain)) in seen:
+    if mapped is plain or (id(mapped), id(plain)) in seen or _are_equal_numbers(mapped, plain):
         return
     is_one_kind = len({*map(_kind_of, values)}) == 1
     if is_one_kind and _is_plain_array(plain):
@@ -156,6 +156,7 @@ def _parts_of_object(value: Value) -> dict[str, Value]:
     is_simple = type(value).__eq__ is not object.__eq__ and not hasattr(value, "__array__")
     if (state is None and items is None and is_simple) or _is_numpy_number(value):
         return {}  # such as a date, a path or a set
+    state = {} if state is None else state
     if type(state) is tuple and len(state) == 2 and {*map(type, state)} <= {dict, type(None)}:
         state = {**(state[0] or {}), **(state[1] or {})}  # it has slots
     parts = _attributes(state) if isinstance(state, dict) else {".__getstate__()": state}
@@ -212,6 +213,13 @@ def _vary(one: Value, other: Value) -> bool:
     if isinstance(one, float):
         return repr(one) != repr(other)
     return bool(differences(one, [other]))
+
+
+def _are_equal_numbers(one: Value, other: Value) -> bool:
+    """Recognize equal lists of numbers, which may be too long to compare part by part."""
+    if not type(one) is type(other) is list:
+        return False
+    return {*map(type, one), *map(type, other)} in ({int}, {float}) and one == other
 
 
 def _are_equal(one: Value, other: Value) -> bool:

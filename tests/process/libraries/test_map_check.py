@@ -62,6 +62,7 @@ def places(mapped, *plain):
         (lambda x: {object(): x}, "[key 0]"),
         (lambda x: [Path("a"), {"b", "c"}, datetime.date(2000, 1, round(x))], "[2]"),
         (lambda x: [decimal.Decimal("nan"), re.compile("a" * round(x))], "[1]"),
+        (ValueError, ".__reduce__()[1][0]"),
         (ring, ".x"),
         (frame, "['flux'].iloc[1]"),
     ],
