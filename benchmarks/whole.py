@@ -90,9 +90,11 @@ def _kill_if_running(process: subprocess.Popen[str]) -> None:
         process.wait()
 
 
-def measure(script: Path, system: str, timeout_s: float) -> tuple[Sample, str]:
+def measure(
+    script: Path, system: str, timeout_s: float, arguments: Sequence[str] = ()
+) -> tuple[Sample, str]:
     """Run a script with an empty profile; return what it has used, and what it has printed."""
-    command = [sys.executable, str(script), system]
+    command = [sys.executable, str(script), *arguments, system]
     with (
         tempfile.TemporaryDirectory() as directory,
         tempfile.TemporaryFile("w+") as output,
@@ -158,7 +160,7 @@ def _ratios(row: Row) -> dict[str, float]:
     return {system: time_s / best_s for system, time_s in times_s.items()} if best_s else {}
 
 
-def _table(title: str, systems: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def table(title: str, systems: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     head, *body = (f"| {' | '.join(cells)} |" for cells in [[title, *systems], *lines])
     return "\n".join([head, "|---|" + "--:|" * len(systems), *body])
 
@@ -176,7 +178,7 @@ def _table_of_ratios(rows: dict[str, Row], systems: Sequence[str]) -> str:
         mean = f"**{statistics.geometric_mean(own.values()):.1f}**" if is_whole else "-"
         columns.append([*cells, mean])
     title = "time, relative to the faster of multiprocessing and joblib"
-    return _table(title, systems, zip(*columns, strict=True))
+    return table(title, systems, zip(*columns, strict=True))
 
 
 def render(rows: dict[str, Row]) -> str:
@@ -192,7 +194,7 @@ def render(rows: dict[str, Row]) -> str:
             ]
             for job, row in rows.items()
         ]
-        tables.append(_table(title, systems, lines))
+        tables.append(table(title, systems, lines))
     return "\n\n".join(tables)
 
 

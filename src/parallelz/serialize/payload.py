@@ -306,10 +306,11 @@ def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:
 def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
     """Unpickle an item; if that fails, again without the code that only other items need."""
     try:
-        if len(pickled) <= VALUE_BYTES_MAX:
+        if len(pickled) < INLINE_BYTES_MAX:
             return unpickle.get()(pickled, buffers=buffers)
+        loads = unpickle.get() if len(pickled) <= VALUE_BYTES_MAX else pickle.loads
         with collection_paused():
-            return pickle.loads(pickled, buffers=buffers)
+            return loads(pickled, buffers=buffers)
     except (ImportError, AttributeError):
         if not prefix_in(bytes(pickled[:64])):  # without a copy of a large pickle
             raise
