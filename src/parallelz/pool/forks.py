@@ -9,7 +9,7 @@ import logging
 import os
 import sys
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from traceback import walk_stack
 from typing import cast
@@ -72,8 +72,17 @@ def _method_of(context: object) -> str | None:
     return internals.start_method_of(context)
 
 
-def may_fork(cluster: Cluster, context: object, *, is_expected: bool = True) -> bool:
-    """Return whether to fork the workers; warn a script that expects that in vain."""
+def may_fork(
+    cluster: Cluster,
+    context: object,
+    *,
+    is_expected: bool = True,
+    blame: Callable[[str], object] = lambda _: None,
+) -> bool:
+    """Return whether to fork the workers; warn a script that expects that in vain.
+
+    If only the threads of a library prevent forks, `blame` is called with its name.
+    """
     config = config_of(cluster)
     if config is None or not _is_beside_program(config):
         return False
@@ -86,6 +95,7 @@ def may_fork(cluster: Cluster, context: object, *, is_expected: bool = True) -> 
     elif config.engine.memory_limit:
         why = "the program's memory would count towards their memory_limit"
     elif library := library_with_threads():
+        blame(library)
         why = f"{library} runs threads already, and would hang there. Create the pool earlier"
     else:
         return True
@@ -161,6 +171,8 @@ class Forks:
     ----------
     resources
         What the workers of a map must not share. None: they share it, or the map has ended.
+    shares_by_guess
+        Whether connections stay shared only because the function has a lock.
     """
 
     def __init__(
@@ -178,7 +190,7 @@ class Forks:
             _import_for_forks()
         self._thread_count = config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
-        self._has_forked = False
+        self._has_forked = self.shares_by_guess = False
         may_overlap = not is_for_one_call or (copies and any(map(_brings_members, roots)))
         if is_for_one_call:
             gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
@@ -189,12 +201,12 @@ class Forks:
         self.resources: resources.ProgramResources | None = None
         if is_for_one_call:
             self.resources = resources.ProgramResources(objects, self._descriptors)
-            if self.resources.connections and (
-                (config.cluster.n_max or config.cluster.n) == 1
-                or _method_of(context) == "fork"
-                or (has_process_lock(objects) and _reaches_lock(roots))
-            ):
-                self.resources.connections.clear()  # the workers take turns
+            lost = self.resources.connections
+            if (config.cluster.n_max or config.cluster.n) == 1 or _method_of(context) == "fork":
+                lost.clear()  # the workers take turns
+            elif lost and has_process_lock(objects) and _reaches_lock(roots):
+                lost.clear()
+                self.shares_by_guess = True
         configure_workers(cluster, self)
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:

@@ -1,0 +1,42 @@
+"""Explains the errors of a map whose workers would be forks, but for a library's threads."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from parallelz.errors import ParallelzError, SerializationError
+
+_OF_NEW_PROCESSES = re.compile(r"did not send|not sent|pickle|read-only|Bad file descriptor")
+
+
+class LostForks:
+    """Names the library in those errors of a ``with`` block that forks may have avoided."""
+
+    def __init__(self) -> None:
+        self._note = ""
+
+    def blame(self, library: str) -> None:
+        """Record the library that prevents forks."""
+        self._note = (
+            f"The workers are not forks of your program, because {library} already runs"
+            " threads, and would hang in a fork. So they lack your open files and the settings"
+            f" of libraries. Open and set those inside the function, or use {library} only"
+            " there and after the map."
+        )
+
+    def explain(self, outcomes: Iterable[object]) -> None:
+        """Add the note to such errors among the results of a map."""
+        for each in outcomes if self._note else ():
+            if not isinstance(each, ParallelzError):
+                continue
+            is_missing = isinstance(each, NameError | SerializationError)
+            is_new = self._note not in getattr(each, "__notes__", ())
+            if is_new and (is_missing or _OF_NEW_PROCESSES.search(str(each))):
+                each.add_note(self._note)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self.explain([error])
