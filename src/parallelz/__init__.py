@@ -19,6 +19,7 @@ from __future__ import annotations
 import importlib
 
 from parallelz.compat import moved_modules
+from parallelz.system.imports import hook as _import_hook
 from parallelz.system.python.joblib_hook import register_with_joblib
 
 __version__ = "0.6.0"
@@ -144,3 +145,4 @@ def _joblib_backend(**kwargs: object) -> object:
 
 register_with_joblib(_joblib_backend)
 moved_modules.install()
+_import_hook.install()

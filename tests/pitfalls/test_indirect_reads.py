@@ -3,10 +3,10 @@
 import sys
 import warnings
 
-import cloudpickle
 import pytest
 
-from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.client.wire.outgoing.definitions import Definitions, defining_for_loop
+from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 from parallelz.pitfalls.linter import Linter
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -40,8 +40,6 @@ class Options:
     def __init__(self): self.values = {}
     def load(self): self.values.update(rate=2)
     def get(self): return self.values.setdefault("rate", self.level)
-    @classmethod
-    def configure(cls): cls.level = 2
 
 options = Options()
 
@@ -59,7 +57,7 @@ memo, solvers, default = functools.cache(run), {"euler": run}, Model()
 """
 
 HEAD = """
-import functools, types
+import functools, threading, types
 import numpy as np
 import own_lab.config
 from own_lab import config, models
@@ -81,7 +79,9 @@ def warnings_of(tmp_path, monkeypatch):
 
         def send(f, items):
             linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
-            Definitions(list, linter=linter).of(f)
+            changes = ModuleChanges(f, [items], linter.modules.on_engines())
+            with defining_for_loop(None if are_forks else changes):
+                Definitions(list, linter=linter).of(f)
             linter.check_calls("f", [(PLAIN, (item,), {}) for item in items])
 
         with warnings.catch_warnings(record=True, action="always") as caught:
@@ -119,10 +119,10 @@ def warnings_of(tmp_path, monkeypatch):
         "data = np.ones((20,) * 4).tolist(); f = lambda k: (models.solvers[k](), data)",
     ],
 )
-def test_a_changed_setting_is_warned_of_once(warnings_of, script):
-    assert warnings_of(script) == []
-    (text,) = warnings_of(f"config.rate = 2\n{script}")
-    assert "there, own_lab.config.rate is 1" in text
+def test_a_setting_that_cannot_travel_is_warned_of_once(warnings_of, script):
+    assert warnings_of(f"config.rate = 2\n{script}") == []
+    (text,) = warnings_of(f"config.rate = threading.Lock()\n{script}")
+    assert "changed own_lab.config.rate, but" in text
 
 
 @pytest.mark.parametrize(
@@ -131,39 +131,21 @@ def test_a_changed_setting_is_warned_of_once(warnings_of, script):
         "f = lambda _: model.weigh()",
         "f = lambda _: models.other()",
         "f, items = lambda model: model.start, [model]",
-        "f, items = lambda row: row['rate'], [{'rate': config.rate}]",
+        "f, items = lambda row: row[0], [[config.rate]]",
     ],
 )
 def test_code_that_only_the_program_runs_does_not_count(warnings_of, script):
-    assert warnings_of(f"config.rate = 2\n{script}") == []
-    assert warnings_of(script, are_forks=True) == []
+    assert warnings_of(f"config.rate = threading.Lock()\n{script}") == []
 
 
 def test_the_attributes_of_an_objects_class_count(warnings_of):
-    (text,) = warnings_of("models.Model.mass = 2; f = lambda _: model.weigh()")
-    assert "own_lab.models.Model.mass is 1" in text
+    (text,) = warnings_of("models.Model.mass = threading.Lock(); f = lambda _: model.weigh()")
+    assert "own_lab.models.Model.mass, but" in text
 
 
-@pytest.mark.parametrize(
-    ("call", "name"), [("options.load()", "options"), ("Options.configure()", "Options.level")]
-)
-def test_what_a_method_changes_only_in_the_program_counts(warnings_of, call, name):
-    script = "f = lambda _: models.options.get()"
-    assert warnings_of(f"models.options.get()\n{script}") == []
-    (text,) = warnings_of(f"models.{call}\n{script}")
-    assert f"own_lab.models.{name} is " in text
-
-
-def test_forks_and_modules_that_go_by_value_have_the_setting(warnings_of):
-    script = "config.rate = 2; call = models.Callable(); f = lambda _: call()"
-    assert warnings_of(script, are_forks=True) == []
-    cloudpickle.register_pickle_by_value(sys.modules["own_lab"])
-    try:
-        assert warnings_of(script) == []
-        (text,) = warnings_of("def f(_): from own_lab.config import rate; return rate")
-        assert text.endswith("Pass the values as arguments instead")
-    finally:
-        cloudpickle.unregister_pickle_by_value(sys.modules["own_lab"])
+def test_what_both_the_program_and_tasks_may_fill_is_warned_of(warnings_of):
+    (text,) = warnings_of("models.options.load(); f = lambda _: models.options.get()")
+    assert "changed own_lab.models.options.values, but" in text
 
 
 @pytest.mark.parametrize(

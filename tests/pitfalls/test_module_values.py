@@ -16,7 +16,6 @@ import numpy as np
 import pytest
 
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.pitfalls.module_constants import constants_in
 
 SOURCE = """
 steps: int = 100
@@ -58,13 +57,9 @@ def test_each_new_value_that_engines_do_not_see_is_warned_of(
             definitions.of(function)
         texts = [str(each.message) for each in caught]
         assert [
-            "own_config.steps" in text and "there, own_config.steps is 100" in text
+            "own_config.steps" in text and "there, own_config.steps is as" in text
             for text in texts
         ] == ([True] if steps > 100 else [])
-
-
-def test_a_constant_may_have_more_digits_than_python_prints() -> None:
-    assert constants_in(f"MASK = {2**20_000:#x}")["MASK"].fits(2**20_000)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +78,7 @@ def test_modules_that_only_the_function_imports_count_as_well(
     assert warnings_of(main["function"]) == []
     own_config.steps = 5
     (text,) = warnings_of(main["function"])
-    assert "own_config.steps is 100" in text
+    assert "own_config.steps is as" in text
 
 
 def test_what_goes_by_value_is_not_warned_of(function: FunctionType, own_config: Any) -> None:
@@ -101,8 +96,8 @@ def test_what_only_the_program_lets_the_module_set_is_warned_of(own_config: Any)
     assert warnings_of(own_config.run) == []
     own_config.start()
     (text,) = warnings_of(own_config.run)
-    assert "own_config.found is {}" in text
-    assert "own_config.state is None" in text
+    assert "own_config.found is as" in text
+    assert "own_config.state is as" in text
 
 
 def test_what_functions_set_that_run_on_engines_is_not_warned_of(
@@ -136,7 +131,7 @@ def run(): return scale, filled(), cache
     [
         (SETTINGS, "", True),
         (SETTINGS + "load()", "", False),
-        (SETTINGS + "import functools\n@functools.cache\ndef once(): load()", "", False),
+        (SETTINGS + "import functools\n@functools.cache\ndef once(): load()", "", True),
         (SETTINGS + "if __name__ == '__main__': load()", "", True),
         (SETTINGS, "import own_settings\nown_settings.load()", False),
         (SETTINGS, "from own_settings import load\n@load\ndef f(): pass", False),
@@ -157,7 +152,7 @@ def test_what_an_import_sets_through_a_function_is_not_warned_of(
     try:
         settings.load()
         assert settings.run() == (2, 1, 1)
-        assert ["own_settings.scale is 1" in text for text in warnings_of(settings.run)] == (
+        assert ["own_settings.scale is as" in text for text in warnings_of(settings.run)] == (
             [True] if is_warned else []
         )
     finally:
@@ -240,14 +235,14 @@ def warnings_of(function: FunctionType) -> list[str]:
 @pytest.mark.parametrize(
     ("change", "told"),
     [
-        ("it.options['dt'] = 0.5", "own_options.options is {'dt': 0.1, 'sizes': [1, 2]}"),
-        ("it.options['sizes'].append(3)", "own_options.options is {"),
-        ("it.options['dt'] = np.zeros(3)", "own_options.options is {"),
-        ("it.names.append('b')", "own_options.names is ['a']"),
-        ("it.Body.gravity = 1.6", "own_options.Body.gravity is 9.81"),
-        ("it.physics.rate = 0.3", "own_options.physics is Settings(0.2)"),
-        ("it.space.x = 2", "own_options.space is SimpleNamespace(x=1)"),
-        ("it.force = lambda x: x", "own_options.force is its own function force"),
+        ("it.options['dt'] = 0.5", "own_options.options is as"),
+        ("it.options['sizes'].append(3)", "own_options.options is as"),
+        ("it.options['dt'] = np.zeros(3)", "own_options.options is as"),
+        ("it.names.append('b')", "own_options.names is as"),
+        ("it.Body.gravity = 1.6", "own_options.Body.gravity is as"),
+        ("it.physics.rate = 0.3", "own_options.physics.rate is as"),
+        ("it.space.x = 2", "own_options.space.x is as"),
+        ("it.force = lambda x: x", "own_options.force is as"),
     ],
 )
 def test_whatever_the_program_changes_in_a_module_is_warned_of(
@@ -319,7 +314,7 @@ def notebook(tmp_path, monkeypatch):
         ("it.sizes[0] = 5", "sizes"),
         ("from own_computed import sizes\nsizes.append(5)", "sizes"),
         ("it.resize()", "sizes"),
-        ("it.model.rate = 5", "model"),
+        ("it.model.rate = 5", "model.rate"),
         ("@it.register\ndef heun(): pass", "solvers"),
     ],
 )

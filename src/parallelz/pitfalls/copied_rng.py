@@ -8,7 +8,6 @@ methods that these name.
 from __future__ import annotations
 
 import ast
-import contextlib
 import linecache
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -16,16 +15,20 @@ from functools import partial
 from types import (
     BuiltinFunctionType,
     FunctionType,
-    MemberDescriptorType,
     MethodType,
     ModuleType,
 )
 from typing import Any, NamedTuple
 
-from parallelz.pitfalls.module_values import ModuleValue, values_read_by
-from parallelz.serialize.by_value.pickler import PickledFunction, contents_of_cells
+from parallelz.serialize.by_value.pickler import PickledFunction
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts, used_by
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.module_state.reads import (
+    ModuleValue,
+    attributes_of,
+    values_of,
+    values_read_by,
+)
 from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.shared import is_reseeded
@@ -33,7 +36,6 @@ from parallelz.serialize.reducers.table import is_copied_generator
 
 _DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
 _OBJECTS_MAX = 500  # that are searched in one value
-_KEYS_MAX = 100  # a dict with more holds data, not settings
 
 _SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"))
 """Classes of libraries whose objects exist to draw numbers, whatever their code looks like."""
@@ -64,19 +66,6 @@ def check_pickled(pickled: PickledFunction) -> Iterator[str]:
     function, _, names, _ = pickled
     copied = {name: function.__globals__.get(name) for name in names}
     return check_values(function.__name__, values_of(function) | copied, function)
-
-
-def values_of(function: FunctionType) -> dict[str, object]:
-    """Return the contents of a function's cells and its defaults, by name."""
-    names = function.__code__.co_freevars
-    values = {names[number]: value for number, value in contents_of_cells(function).items()}
-    values |= function.__kwdefaults__ or {}
-    if function.__defaults__:
-        arguments = function.__code__.co_varnames[: function.__code__.co_argcount]
-        values |= zip(
-            arguments[-len(function.__defaults__) :], function.__defaults__, strict=True
-        )
-    return values
 
 
 def check_values(
@@ -167,32 +156,6 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
                 waiting.append(_Path(found, (*holders, value), (*attributes, attribute)))
             else:
                 waiting.append(_Path(Found(name, inner, sampler), holders, attributes))
-
-
-def attributes_of(value: object) -> dict[str, object]:
-    """Return an object's attributes, or a dict's named items, without running its code."""
-    if type(value) is dict:
-        items = list(value.items()) if len(value) <= _KEYS_MAX else ()
-        return {key: item for key, item in items if type(key) is str and not _is_plain(item)}
-    if issubclass(type(value), type | ModuleType | FunctionType):
-        return {}
-    found: dict[str, object] = {}
-    for members in map(vars, type(value).__mro__[:-1]):
-        if type(fields := members.get("_fields")) is tuple and issubclass(type(value), tuple):
-            found.update(zip(map(str, fields), tuple.__iter__(value), strict=False))  # type: ignore[arg-type]
-        for name, member in members.items() if "__slots__" in members else ():
-            if type(member) is MemberDescriptorType:
-                with contextlib.suppress(AttributeError):  # it is not set
-                    found[name] = member.__get__(value)
-    try:
-        attributes = object.__getattribute__(value, "__dict__")
-    except AttributeError:
-        return found
-    return found | attributes if type(attributes) is dict else found
-
-
-def _is_plain(value: object) -> bool:
-    return value is None or type(value) in (bool, int, float, str)
 
 
 def _is_sampler(value: object) -> bool:

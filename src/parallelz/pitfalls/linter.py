@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar, TypeVarTuple, cast
 from parallelz.ids import Digest
 from parallelz.pitfalls import copied_rng, program_objects, program_seeds
 from parallelz.pitfalls.failsafe import findings_of
-from parallelz.pitfalls.module_values import ModuleVariables, Watch, values_read_by
+from parallelz.pitfalls.module_values import ModuleVariables, Watch
 from parallelz.pitfalls.name_conflicts import NameConflicts
 from parallelz.pitfalls.repeated_rng import SentGenerators
 from parallelz.pitfalls.surroundings import Surroundings, parts_set_by, parts_set_with
@@ -26,10 +26,12 @@ from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.lazy_input.passive import is_passive
+from parallelz.serialize.module_state.reads import values_read_by
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
+from parallelz.structures.lru import LRU
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.unsharing.resources import ProgramResources
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
@@ -60,7 +62,8 @@ class Linter:
         self.is_for_one_call = False
         self._conflicts = NameConflicts(names)
         self._generators = SentGenerators()
-        self._modules = ModuleVariables()
+        self.modules = ModuleVariables(names)
+        self._of_loops: LRU[Digest, None] = LRU(DEFINITIONS_MAX)  # not checked for views
         self._names = names
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
@@ -83,8 +86,13 @@ class Linter:
             _warn(findings_of(program_objects.check_unpicklable, [*functions.values()]))
         return pickled
 
-    def check_function(self, function: Callable[..., object], definition: Definition) -> None:
+    def check_function(
+        self, function: Callable[..., object], definition: Definition, *, is_loop: bool = False
+    ) -> None:
         """Check what the function of a task carries, and what it reads from modules."""
+        self._of_loops.pop(definition.digest, None)
+        if is_loop:  # it brings the changes to modules
+            self._of_loops.put(definition.digest, None)
         _warn(findings_of(self._check_function, function, definition))
 
     def _check_function(
@@ -97,7 +105,8 @@ class Linter:
         else:
             yield from copied_rng.check_values(name, copied_rng.held_by(function), function)
             values = list(values_read_by(function)) if user_modules.current().sources else []
-        yield from self._modules.check(function, definition.digest, values)
+        if definition.digest not in self._of_loops:
+            yield from self.modules.check(function, definition.digest, values)
 
     def check_map(
         self,
@@ -133,7 +142,6 @@ class Linter:
         check = partial(
             indirect_reads.check,
             function,
-            run_there=self._modules.run_on_engines,
             is_seeded=is_seeded and self.is_for_one_call,  # see `check_map`
             are_forks=are_forks,
         )
@@ -144,7 +152,7 @@ class Linter:
         self._awaiting_rows.pop(check.func, None)
         lists = cast("Sequence[Sequence[object]]", sequences)
         is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
-        texts = findings_of(lambda: check([] if is_lazy else _some_rows_of(lists)))
+        texts = findings_of(lambda: check([] if is_lazy else some_rows_of(lists)))
         _warn(dict.fromkeys(texts))
         if is_lazy and not texts:
             self._awaiting_rows[check.func] = check
@@ -178,9 +186,11 @@ class Linter:
 
         return ReusedModules()
 
-    def is_outdated(self, definition: Definition) -> bool:
+    def is_outdated(self, definition: Definition, is_loop: Callable[[], bool]) -> bool:
         """Return whether a module has changed since `check_function`. Any thread may ask."""
-        watches = self._modules.watches.get(definition.digest)
+        if definition.digest in self._of_loops:
+            return not is_loop()
+        watches = self.modules.watches.get(definition.digest)
         return watches is not None and any(findings_of(lambda: map(Watch.has_changed, watches)))
 
     def check_calls(
@@ -273,7 +283,8 @@ def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Itera
     _warn(findings_of(read.check))
 
 
-def _some_rows_of(columns: Sequence[Sequence[object]]) -> list[list[object]]:
+def some_rows_of(columns: Sequence[Sequence[object]]) -> list[list[object]]:
+    """Return the arguments of the first items of a map, and of some later ones."""
     numbers = range(min(map(len, columns)))
     chosen = {*numbers[:ROWS_MAX], *numbers[:: len(numbers) // ROWS_MAX + 1]}
     return [[column[number] for column in columns] for number in sorted(chosen)]

@@ -17,8 +17,8 @@ from numbers import Number
 from typing import Any
 
 from parallelz.pitfalls.copied_rng import held_by
-from parallelz.pitfalls.reached import Reached, items_of
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.module_state.reached import Reached, items_of
 from parallelz.serialize.modules.files import tree_of
 from parallelz.system.processes import descendants
 

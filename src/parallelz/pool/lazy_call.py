@@ -217,7 +217,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
     last: list[object] = []  # `zip` never asks further, so the workers end before it comes
     with Placement(call, count).workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
-        with defining_for_loop():
+        with defining_for_loop(workers.module_changes(call.f, call.sequences)):
             results = workers.view.imap(
                 workers.function_for(call.f),
                 *call.sequences,

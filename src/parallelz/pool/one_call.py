@@ -256,7 +256,7 @@ def _run(call: MapCall, place: AbstractContextManager[Workers], check_count: int
     try:
         with place as workers:
             workers.check(call.f, call.sequences)
-            with defining_for_loop():
+            with defining_for_loop(workers.module_changes(call.f, call.sequences)):
                 result = workers.view.map_async(
                     workers.function_for(call.f),
                     *call.sequences,

@@ -7,7 +7,7 @@ import math
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from parallelz.client.client import Client
 from parallelz.client.error_hooks import give_hints
@@ -22,8 +22,12 @@ from parallelz.pool.own_cluster import OwnCluster
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import PLAIN
 from parallelz.system.unsharing.files import OpenFiles
+
+if TYPE_CHECKING:
+    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 
 
 class Workers(NamedTuple):
@@ -52,6 +56,16 @@ class Workers(NamedTuple):
         self.connection.linter.check_indirect_reads(
             f, sequences, is_seeded=self.view.seed is not None, are_forks=are_forks
         )
+
+    def module_changes(
+        self, f: Callable[..., object], sequences: Sequence[Iterable[object]]
+    ) -> ModuleChanges | None:
+        """Return what the program has changed in its modules; None if it has no modules."""
+        if not user_modules.current().sources:
+            return None
+        from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+
+        return ModuleChanges(f, sequences, self.connection.linter.modules.on_engines())
 
     def function_for(self, f: Callable[..., object]) -> Callable[..., object]:
         """Return the function with the parts of the script that it may look up."""

@@ -10,7 +10,8 @@ There are three ideas:
    changed (`functions`).
 3. **Keep versioned state on engines.** Globals that came with a function are *injected* into
    the engine's namespace, and replaced when the client's version changes (`namespace`).
-   What initializers set is kept for each client and pool (`setups`).
+   What initializers set is kept for each client and pool (`setups`). A map brings what the
+   program has changed in its modules (`module_state`).
 
 Read `payload` first, for arguments and results, and then `functions.definitions`.
 `fingerprints` computes the keys of cached results, and `stored` reads those of other programs.

@@ -62,8 +62,8 @@ _WRITING_KEYWORDS = r"out|output|dst|in_?place|copy|overwrite_\w+"
 _EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
 _TARGET_STEPS_MAX = 40  # from loading `x` to the end of ``x[...] = ``
 
-READING_METHODS = frozenset(["copy", "count", "get", "index", "items", "keys", "values"])
-"""Methods of lists and dicts that do not change them."""
+GLOBAL = "<global>"
+"""The owner in `Facts.assignments` of a global variable."""
 
 _ALSO_READING = """
     all any argmax argmin argsort astype dot elements flatten item max mean median min
@@ -102,6 +102,8 @@ class Facts(NamedTuple):
     changed_cells: frozenset[str]  # those whose values it changes, as in ``x.pop()``
     read: frozenset[str]  # the globals and variables of closures that it does not only change
     has_writes: bool  # whether it may change an object by itself, or by a keyword like ``out``
+    assignments: frozenset[tuple[str, str]]  # of ``x.a`` or ``x["a"]``; "" for what is computed
+    read_attributes: frozenset[str]
     # The others do not include inner code, which may run at another time.
     bound: frozenset[str]  # global names, as in ``x = 1``, but not ``import x``
     changed: frozenset[str]  # global names, as in ``x[a] = 1`` and ``x.pop()``
@@ -182,6 +184,8 @@ def facts_of(code: CodeType) -> Facts:
         _has_writes(code, steps)
         or any(re.fullmatch(_WRITING_KEYWORDS, each) for each in passed)
         or any(each.has_writes for each in inner),
+        frozenset(_assignments(steps)).union(*(each.assignments for each in inner)),
+        frozenset(named(*_ATTRIBUTE_LOADS)).union(*(each.read_attributes for each in inner)),
         frozenset(_bound(steps)),
         changed(*_GLOBAL_LOADS),
         frozenset(named("STORE_ATTR")),
@@ -210,6 +214,22 @@ def _bound(steps: Sequence[dis.Instruction]) -> Iterator[str]:
         is_import = before.opname.startswith("IMPORT_")
         if step.opname in ("STORE_NAME", "STORE_GLOBAL") and not is_import:
             yield step.argval
+
+
+def _assignments(steps: Sequence[dis.Instruction]) -> Iterator[tuple[str, str]]:
+    def loaded_by(step: dis.Instruction) -> str:
+        if step.opname not in _LOADS and "LOAD_FAST" not in step.opname:
+            return ""
+        return str(step.argval[-1] if type(step.argval) is tuple else step.argval)
+
+    for earlier, before, step in zip(steps, steps[1:], steps[2:], strict=False):
+        if step.opname == "STORE_GLOBAL":
+            yield GLOBAL, step.argval
+        elif step.opname == "STORE_ATTR":
+            yield loaded_by(before), step.argval
+        elif step.opname == "STORE_SUBSCR":
+            is_named = before.opname == "LOAD_CONST" and type(before.argval) is str
+            yield (loaded_by(earlier), before.argval) if is_named else ("", "")
 
 
 def _has_writes(code: CodeType, steps: Sequence[dis.Instruction]) -> bool:

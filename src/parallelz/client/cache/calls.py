@@ -38,7 +38,7 @@ from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
-from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
+from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction, changes_of_loop
 from parallelz.client.wire.outgoing.initializers import Origins
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
@@ -53,6 +53,7 @@ from parallelz.serialize.fingerprints.calls import (
     Context,
     digest_of_parts,
 )
+from parallelz.serialize.fingerprints.changed_modules import add_digests, digests_of
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.functions.definitions import observed
@@ -136,6 +137,10 @@ class CachedCalls:
             more = _parts_of_initializers(connection, origins, versions)
             if self._streams is not None:
                 more["the seed"] = digest_of([repr(self._streams.seed).encode()])
+            states: dict[str, bytes] = {}
+            if changes := changes_of_loop.get():
+                parts, states = digests_of(changes.for_cache(), changes.is_read)
+                more |= parts
             check = functools.partial(_check_engines, connection.engine_names)
             notice = ReadingNotice(name)
             make = functools.partial(
@@ -143,6 +148,7 @@ class CachedCalls:
             )
             with collection_paused():
                 self._keys, _ = pickling(None, lambda: make(at_module=notice.at_module))
+            add_digests(self._keys.code_states, states)
             if self._keys.reads_environment and _sets_environment(origins):
                 self._keys.reads_environment = False  # the initializer is in the key
             self._entries = Entries(self._cache, name, self._keys, self._warn, around)

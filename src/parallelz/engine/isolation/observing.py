@@ -51,6 +51,7 @@ from parallelz.serialize.fingerprints.uses import (
     text_of_use,
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
+from parallelz.serialize.module_state.placing import module_state
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.structures.lru import LRU
@@ -246,7 +247,8 @@ class Observer:
     def _report(  # noqa: C901, PLR0912
         self, files: Files, texts: list[str], inherited: dict[Use, State]
     ) -> Report | None:
-        here, expected, objection = files.here, self._expected, self._objection
+        here, expected = files.here, self._expected
+        objection = self._objection or module_state.objection
         for text in files.texts - files.written.keys():
             for role, name in here.named_by([text]):
                 if role == TREE:

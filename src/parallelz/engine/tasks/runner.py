@@ -36,6 +36,7 @@ from parallelz.protocol.safe_strings import arguments_text, sendable_text
 from parallelz.serialize import inputs, payload, writable_arrays
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import DefinedFunction
+from parallelz.serialize.module_state.placing import module_state
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
@@ -115,6 +116,7 @@ class Runner:
         self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
         self._draws = DrawWatch(self.after_task, lambda text: output.add_facts(warning=text))
+        module_state.tell_client = lambda text: output.add_facts(warning=text)
         self.monitor = TaskMonitor(self.after_task, self._running_key)
 
     def _running_key(self) -> tuple[TaskId, int] | None:
@@ -232,17 +234,20 @@ class Runner:
         """Suspend the running task while other tasks run in the block."""
         self.is_disturbed = True
         before = self.running, self._items
+        shipment = module_state.shipment
         modules, restore_setups = importable.modules or NO_MODULES, setups.restorer()
         try:
             with output.suspended(), stream_suspended(), self.monitor.suspended():
                 yield
         finally:
+            module_state.use(None)
             importable.use(modules)
             self.running, self._items = before
         if self.running is not None:
             if self.running.session_id != self._client_id:
                 self._serve(self.running.session_id)
             restore_setups()
+            module_state.use(shipment)
             if self.running.function is not None:
                 self.running.function.inject()
             with self.monitor.stopping(self.to_interrupt):

@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cache, partial
 from operator import attrgetter
 from types import FunctionType
-from typing import NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 import msgspec
 
@@ -195,6 +195,13 @@ def with_rows(
     return _wrapped(definition, partial(_WithRows, source), parts)
 
 
+def with_shipment(
+    definition: Definition, shipment: object, parts: Iterable[Definition]
+) -> Definition:
+    """Return the definition of the same function, with the changes to the user's modules."""
+    return _wrapped(definition, partial(_WithShipment, shipment), (*definition.parts, *parts))
+
+
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
@@ -214,6 +221,14 @@ class _WithModules(NamedTuple):
     """A pickled function, and the modules that must be importable when it is unpickled."""
 
     modules: Modules | Part
+    data: bytes
+    buffers: Sequence[memoryview]
+
+
+class _WithShipment(NamedTuple):
+    """A pickled function, and what its program has changed in its modules."""
+
+    shipment: object
     data: bytes
     buffers: Sequence[memoryview]
 
@@ -270,6 +285,7 @@ class Setups(Protocol):
     """The engine's `SetupStack`."""
 
     carried: Sequence[WithSteps] | None
+    module_state: Any  # a `ModuleState`, whose package builds on this one
 
     def use(self, carried: Sequence[WithSteps]) -> None:
         """Put the setups of a task in place."""
@@ -318,6 +334,7 @@ class DefinedFunction:
         self._loaded: object = None
         self._globals = self._present = Globals({}, {})  # as loaded, and for the present task
         self._modules = NO_MODULES
+        self._shipment: object = None
         self._steps: tuple[WithSteps, ...] = ()
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
         self._inner: Payload | None = None  # of a function: without its modules and classes
@@ -356,11 +373,15 @@ class DefinedFunction:
         If unpickling or importing it fails, this raises the error, and again at the next call.
         `setups` is None for a function inside another one, which has no steps of its own.
         """
+        if setups is not None and setups.module_state.shipment is not self._shipment:
+            setups.module_state.use(None)
         if setups is not None and setups.carried is not self._steps:
             with self._loading(None):  # steps may have parts
                 setups.use(self._steps)
         if importable.modules is not self._modules:
             importable.use(self._modules)
+        if self._shipment is not None:
+            self._place_shipment(setups)
         self._present = self._globals
         if self._pickled is not None:
             self._load(self._pickled, setups, is_function=True)
@@ -436,6 +457,7 @@ class DefinedFunction:
                 importable.use(self._modules)
                 self._inner = pickled = Payload(loaded.data, loaded.buffers)
                 self._modules.functions.add(self)
+                self._place_shipment(setups)
                 loaded = payload.load(*self._inner)
         wrapped = loaded if type(loaded) is Copyable else None
         if wrapped is not None:
@@ -464,6 +486,11 @@ class DefinedFunction:
         if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
             self._copyable = wrapped
 
+    def _place_shipment(self, setups: Setups | None) -> None:
+        if setups is not None and setups.module_state.shipment is not self._shipment:
+            with self._loading(None):  # its globals are not the function's
+                setups.module_state.use(self._shipment)
+
     def _unwrap(self, loaded: object) -> Payload | None:
         """Keep what a wrapper has brought, and return its content; None if it is no wrapper."""
         if type(loaded) is WithSteps:
@@ -471,6 +498,8 @@ class DefinedFunction:
             return Payload(*loaded.function)
         if type(loaded) is _WithClasses:
             self._classes += [bring(*each) for each in loaded.classes]
+        elif type(loaded) is _WithShipment:
+            self._shipment = loaded.shipment
         elif type(loaded) is _Observed:
             self.expected = loaded.expected
         elif type(loaded) is _WithProgramSeeds:

@@ -30,6 +30,7 @@ from parallelz.serialize.payload import BOUND, Call
 
 _TEXT_LENGTH_MAX = 1000
 _WORD = re.compile(r"[^\W\d]\w*")
+_TARGET = re.compile(r"""\b(\w+)(?:\.|\[["'])(\w+)(?:["']\])?\s*=(?!=)""")
 
 
 class Setting(NamedTuple):
@@ -77,6 +78,9 @@ class EngineNames:
         The names of variables, attributes and modules in all code that it has run on engines
         directly, and those to which that code may assign. Clearing engines does not reset
         modules, so these stay.
+    assigned_members, called
+        The owners and members that its cells and pushes assign, as in ``config.N = 5``, and
+        the names that its cells call.
     words_of_cells
         Those of the latest cells, until the linter has taken them.
     """
@@ -88,6 +92,8 @@ class EngineNames:
         self._latest: object = None  # the code whose words were noted last
         self.mentioned: set[str] = set()
         self.written: set[str] = set()
+        self.called: set[str] = set()
+        self.assigned_members: set[tuple[str, str]] = set()
         self.words_of_cells: set[str] = set()
 
     def is_set(self, name: str) -> bool:
@@ -111,6 +117,8 @@ class EngineNames:
         words = _WORD.findall(text)
         self.mentioned.update(words)
         self.written.update(words)
+        self.called.update(re.findall(r"\b(\w+)\(", text))
+        self.assigned_members.update(_TARGET.findall(text))
         self.words_of_cells.update(words)
 
     def _note_words(self, function: FunctionType) -> None:
@@ -128,7 +136,7 @@ class EngineNames:
             pushed = fingerprint_of(value) if name == key else None
             self._note([name], pushed, is_bound=True, is_persistent=is_persistent)
             if name != key:
-                self._note_text(key)
+                self._note_text(f"{key} =")
 
     def note_assigned(self, assigned: Assigned, *, is_persistent: bool = False) -> None:
         """Record that engines run code which sets these names."""

@@ -15,6 +15,7 @@ from parallelz.errors import InitializerFailed, UnmetDependency
 from parallelz.ids import SessionId, program_of
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.functions.initializers import POOL_MARK, WithSteps
+from parallelz.serialize.module_state.placing import module_state
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import Scope, current_injected_globals
 from parallelz.serialize.setups.setup import Setup
@@ -37,10 +38,13 @@ class SetupStack:
     ----------
     carried
         The argument of `use` that is in effect. None: the next task must call `use`.
+    module_state
+        The changes of a map's program, which lie on top of all setups.
     """
 
     def __init__(self) -> None:
         self.carried: Sequence[WithSteps] | None = None
+        self.module_state = module_state
         self._client = SessionId("")
         self._known: dict[_Key, Setup] = {}
         self._active: list[Setup] = []
@@ -48,6 +52,7 @@ class SetupStack:
     def serve(self, client: SessionId) -> None:
         """Prepare for the tasks of another client."""
         if program_of(client) != program_of(self._client):
+            module_state.end_program()
             self._arrange([])
         self._client, self.carried = client, None
 
@@ -104,6 +109,7 @@ class SetupStack:
     def _arrange(self, wanted: list[Setup]) -> None:
         """Make these setups the active ones. The next call completes an interrupted one."""
         self.carried, active = None, self._active
+        module_state.use(None)
         while active and (active != wanted[: len(active)] or not active[-1].is_in_place):
             active[-1].leave()
             active.pop()

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
-from typing import NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
 
@@ -46,6 +46,9 @@ from parallelz.structures.lru import LRU
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
+if TYPE_CHECKING:
+    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+
 CHECK_S_MAX = 0.004
 """Checking the values that a function reads for changes should not take longer."""
 
@@ -60,16 +63,18 @@ UserFunction = Callable[..., object] | Reference
 
 
 _is_for_loop = ContextVar("is_for_loop", default=False)
+changes_of_loop: ContextVar[ModuleChanges | None] = ContextVar("changes_of_loop", default=None)
 
 
 @contextmanager
-def defining_for_loop() -> Iterator[None]:
+def defining_for_loop(changes: ModuleChanges | None = None) -> Iterator[None]:
     """Mark the functions that the block submits; see `DefinedFunction.is_for_loop`."""
-    token = _is_for_loop.set(True)
+    token, changes_token = _is_for_loop.set(True), changes_of_loop.set(changes)
     try:
         yield
     finally:
         _is_for_loop.reset(token)
+        changes_of_loop.reset(changes_token)
 
 
 def _assigned_by(function: object) -> set[str]:
@@ -200,6 +205,8 @@ class Definitions:
             return function.definition
         definition = self.plain(function)
         if _is_for_loop.get():
+            if self.heritage is None and (changes := changes_of_loop.get()):
+                definition = changes.added_to(definition)
             assigned = _assigned_by(function) if self._reset_count else ()
             definition = for_loop(definition, assigned, f"{self._owner}/{self._reset_count}")
             if modules := seeded_by_program():
@@ -210,7 +217,7 @@ class Definitions:
         """Return the definition of a function in its current state, without initializers."""
         started_s = time.monotonic()
         known = self._cache.known(function)
-        if known is not None and not self._linter.is_outdated(known):
+        if known is not None and not self._linter.is_outdated(known, _is_for_loop.get):
             if time.monotonic() - started_s > CHECK_S_MAX and self._cache.is_large(function):
                 self._warn_of_slow_checks(function, known, started_s)
             self._linter.check_surroundings(function, known, started_s)
@@ -236,7 +243,7 @@ class Definitions:
         try:
             definition = self._linter.checking(self._cache.definition_of, function)
             if not isinstance(function, Reference):
-                self._linter.check_function(function, definition)
+                self._linter.check_function(function, definition, is_loop=_is_for_loop.get())
         except CorrectnessWarning:  # the user wants an error, also at the next attempt
             self._cache.discard(function)
             raise

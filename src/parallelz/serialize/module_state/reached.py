@@ -13,8 +13,6 @@ from itertools import islice
 from types import FunctionType, ModuleType
 from typing import Any
 
-from parallelz.pitfalls.copied_rng import attributes_of, values_of
-from parallelz.pitfalls.module_values import ModuleValue, named_in
 from parallelz.serialize.by_value.walk import (
     ATOMS,
     PARTS_OF,
@@ -23,7 +21,15 @@ from parallelz.serialize.by_value.walk import (
     variables_of,
 )
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.module_state.reads import (
+    ModuleValue,
+    attributes_of,
+    has_variables,
+    named_in,
+    values_of,
+)
 from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.reducers.table import MAIN_MODULES
 
 _ITEMS_MAX = 20  # that are read from one container
 _OBJECTS_MAX = 2000
@@ -125,6 +131,20 @@ class Reached:
                     counts = extends_library or is_implicit or name in self._words
                 if counts or self._has_all_members:
                     yield (base, name), member
+
+
+def values_in(reached: Reached) -> Iterator[ModuleValue]:
+    """Yield the variables of modules and classes that the code reads."""
+    # Any of these modules may be on the way to a variable.
+    readers = frozenset(each.__globals__["__name__"] for each in reached.functions)
+    for function, values in reached.functions.items():
+        is_of_script = function.__globals__["__name__"] in MAIN_MODULES
+        yield from (each if is_of_script else each._replace(readers=readers) for each in values)
+    for (owner, name), value in reached.members.items():
+        if not isinstance(owner, type):
+            yield ModuleValue(owner.__name__, name, value, readers)
+        elif has_variables(owner):
+            yield ModuleValue(owner.__module__, f"{owner.__qualname__}.{name}", value, readers)
 
 
 def _only_mentions(function: FunctionType, kind: type) -> bool:

@@ -1,0 +1,252 @@
+"""Applies a program's changes to an engine's modules, and undoes them for other tasks.
+
+An engine imports no module for this, unless a shipped value names it. While it imports one,
+the others are as they were when the program imported that one.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from parallelz.ids import Digest
+from parallelz.serialize.module_state.shipment import (
+    Edit,
+    Moment,
+    Rank,
+    Shipment,
+    digest_of_variable,
+    load_edits,
+)
+from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.system.imports import hook, notes, places
+from parallelz.system.imports.notes import Change
+from parallelz.system.imports.places import ALL, ITEM, Place, is_same
+from parallelz.system.signals.signal_errors import pass_on_signal_error
+
+Changes = dict[tuple[int, Place], Change]
+
+
+class _Written(NamedTuple):
+    holder: object
+    place: Place
+    old: Any
+    new: Any
+
+
+class ModuleState:
+    """The shipped state of an engine's modules.
+
+    Attributes
+    ----------
+    shipment
+        The one that is in place.
+    objection
+        Why its tasks may compute something else than the program would.
+    tell_client
+        Issues a warning there.
+    """
+
+    def __init__(self) -> None:
+        self.shipment: Shipment | None = None
+        self.objection = ""
+        self.tell_client: Callable[[str], object] = print
+        self._placed: dict[str, tuple[Digest, list[_Written]]] = {}  # by module
+        self._loaded: dict[Digest, list[tuple[object, Edit]]] = {}
+        self._loading: set[str] = set()
+        self._compared: set[str] = set()
+        self._imported_at: WeakKeyDictionary[object, Moment] = WeakKeyDictionary()
+        self._own: Changes = {}  # by initializers and direct calls
+        self._left: Changes = {}  # by the tasks of maps
+        self._versions: dict[str, Digest] = {}  # with which these tasks ran
+
+    def use(self, shipment: Shipment | None) -> None:
+        """Put a shipment in place of the present one. Its modules must be importable."""
+        if shipment is self.shipment:
+            return
+        if self.shipment is not None:
+            self._leave()
+        if shipment is not None:
+            try:
+                self._enter(shipment)
+            except BaseException:  # an interrupt
+                self._leave()
+                raise
+
+    def end_program(self) -> None:
+        """Forget what tasks have computed from the changes of the previous program."""
+        self.use(None)
+        if self._versions:
+            self._reset()
+
+    def _enter(self, shipment: Shipment) -> None:
+        left = self._left
+        self._own = {
+            key: each
+            for key, each in _present_changes().items()
+            if key not in left or not is_same(each.value, left[key].value)
+        }
+        self.shipment, hook.watchers[:] = shipment, [self._follow]
+        words, versions = {*shipment.words}, shipment.versions
+        earlier = {
+            label: digest
+            for label, digest in self._versions.items()
+            if label in versions or not words.isdisjoint(label.split(".")[1:])
+        }
+        if earlier != versions:
+            self._reset()
+            own = self._own.values()
+            for label in {each.label for each in own if each.names[-1] in shipment.written}:
+                self._warn(
+                    f"an initializer or a direct call has filled {label} on an engine, without"
+                    f" your change to {min(earlier | versions)}. Clear it if it is a memo"
+                )
+        self._versions |= versions
+        self._follow("")
+
+    def _leave(self) -> None:
+        hook.watchers.clear()
+        for name in [*self._placed]:
+            self._undo(name)
+        # Those of modules that are not in place now may return with a later task.
+        current = {*notes.current().values()}
+        self._left = {
+            k: each for k, each in self._left.items() if each.node.note not in current
+        }
+        self._left |= {k: each for k, each in _present_changes().items() if k not in self._own}
+        self._loaded, self._compared, self._own = {}, set(), {}
+        self.shipment, self.objection = None, ""
+
+    def _reset(self) -> None:
+        """Empty the memos that tasks have filled, because they stem from other settings."""
+        for each in self._left.values():
+            if is_same(places.read(each.node.value, each.place), each.value):
+                old = each.node.note.set_by_imports.get(each.key, each.old)
+                places.write(each.node.value, each.place, old)
+                if each.place == ALL and len(each.value) > notes.ITEMS_MAX:
+                    for key in {*each.value} - {*old} if ITEM in each.node.tables else ():
+                        places.write(each.node.value, (ITEM, key), places.Absent)
+        for node in [*notes.nodes.values()]:
+            if type(node.value) is CACHED:
+                node.value.cache_clear()
+        self._left, self._versions = {}, {}
+
+    def _follow(self, importing: str) -> None:
+        """Give the modules the state that the program had during an import, or has now."""
+        if (shipment := self.shipment) is None:
+            return
+        wanted = shipment.moments.get(importing, shipment.moments[""])
+        if importing in shipment.moments and importing in sys.modules:
+            self._imported_at[sys.modules[importing]] = wanted
+        ready = [k for k in wanted if k not in self._loading and notes.note_of(k)]
+        for name in ready:  # first, because this may import modules, and so come back here
+            self._load(name, wanted[name], shipment)
+        for name, (digest, _) in [*self._placed.items()]:
+            if digest != wanted.get(name):
+                self._undo(name)
+        for name in ready:
+            if name not in self._placed:
+                self._place(name, wanted[name])
+        if not (importing or self._loading):
+            for name in sorted((shipment.expected.keys() & sys.modules) - self._compared):
+                self._compare(name, shipment)
+
+    def _load(self, name: str, digest: Digest, shipment: Shipment) -> None:
+        if digest in self._loaded:
+            return
+        pickled, labels = shipment.edits[digest]
+        self._loading.add(name)
+        try:
+            self._loaded[digest] = [(notes.find(k.path), k) for k in load_edits(pickled)]
+        except Exception as error:  # noqa: BLE001 - unpickling runs the user's code
+            pass_on_signal_error(error)
+            self._loaded[digest] = []
+            self._warn(
+                f"a worker cannot load your changes to {labels} ({error!r}), so it uses the"
+                " values of its own import. Set them inside the function instead"
+            )
+        finally:
+            self._loading.discard(name)
+
+    def _place(self, name: str, digest: Digest) -> None:
+        written: list[_Written] = []
+        self._placed[name] = (digest, written)
+        for holder, edit in self._loaded[digest]:
+            old = places.read(holder, edit.place)
+            if not is_same(old, edit.value) and self._may_replace(holder, edit, old):
+                written.append(_Written(holder, edit.place, old, edit.value))
+                places.write(holder, edit.place, edit.value)
+
+    def _may_replace(self, holder: object, edit: Edit, old: Any) -> bool:  # noqa: ANN401
+        """Return whether the engine has no value of its own in a place; warn if in doubt."""
+        if edit.place == ALL and issubclass(type(holder), dict):
+            return True  # only the order
+        node, inner = notes.nodes.get(id(holder)), notes.nodes.get(id(old))
+        is_own = (id(holder), edit.place) in self._own or bool(inner and inner.is_altered())
+        if edit.rank == Rank.OF_IMPORT:
+            if edit.place == ALL:
+                return not is_own and len(old) != len(edit.value)
+            return node is None or is_same(old, node.noted(edit.place))
+        is_own |= inner is not None and (id(old), ALL) in self._own and ITEM in inner.tables
+        is_contested = edit.rank == Rank.CONTESTED
+        if is_own != is_contested and self.shipment and edit.label in self.shipment.versions:
+            self._warn(
+                f"an engine keeps its own value of {edit.label}, because an initializer or an"
+                " earlier call may have set it. To use your program's value, set it there, too"
+            )
+        return not (is_own or is_contested)
+
+    def _undo(self, name: str) -> None:
+        written = self._placed[name][1]
+        while written:
+            holder, place, old, new = written[-1]
+            node, key = notes.nodes.get(id(holder)), (id(holder), place)
+            imported = node.note.set_by_imports if node else {}
+            if key in imported and place == ALL:  # a module registers itself only once
+                known = {*map(id, old), *map(id, new)}
+                old += tuple(k for k in imported[key] if id(k) not in known)
+            elif key in imported and not is_same(imported[key], new):
+                old = imported[key]
+            if key in imported:  # it may have been placed during an import
+                imported[key] = old
+            places.write(holder, place, old)
+            written.pop()
+        del self._placed[name]
+
+    def _compare(self, name: str, shipment: Shipment) -> None:
+        """Check a module whose import here may not have matched the program's."""
+        self._compared.add(name)
+        moment = shipment.moments.get(name)
+        if moment is not None and moment == self._imported_at.get(sys.modules[name], {}):
+            return
+        changed = [f"{each.label}." for each in (self._own | self._left).values()]
+        labels = [
+            f"{name}.{variable}"
+            for variable, digest in shipment.expected[name].items()
+            if not any(each.startswith(f"{name}.{variable}.") for each in changed)
+            if digest_of_variable(name, variable) != digest
+        ]
+        if labels:
+            remedy = (
+                f"If you have changed it, import parallelz before {name}, so that it notices"
+                if moment is None
+                else f"They imported {name} with other settings; restart them"
+            )
+            self._warn(
+                f"workers have another value of {', '.join(labels)} than your program. {remedy}"
+            )
+
+    def _warn(self, text: str) -> None:
+        if text not in self.objection:  # a task has room for one warning
+            self.objection += f". Also, {text}" if self.objection else text
+            self.tell_client(self.objection)
+
+
+def _present_changes() -> Changes:
+    found = notes.changes_in(notes.current().values())
+    return {each.key: each for each in found if not each.is_by_import}
+
+
+module_state = ModuleState()

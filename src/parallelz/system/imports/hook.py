@@ -1,0 +1,154 @@
+"""Takes the note of each of the user's modules when its import ends.
+
+A module whose objects cannot be read gets no note. Its import never fails for that reason.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from _thread import _local
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+
+from parallelz.system.imports import notes, places
+from parallelz.system.imports.notes import Change, Note
+
+_INSTALLED = (os.path.dirname(os.__file__) + os.sep, __file__.rpartition("system")[0])
+
+watchers: list[Callable[[str], object]] = []
+"""Called with the name of the module whose code runs next; with "" after the last import."""
+
+
+class _Thread(_local):
+    def __init__(self) -> None:
+        self.searched: set[str] = set()  # other finders may ask all finders, too
+        self.running: list[str] = []
+        self.before: list[Change] = []  # when the outermost of these imports began
+
+
+_thread = _Thread()
+
+
+def install() -> None:
+    """Note the modules that are imported already, and each later one."""
+    older = {}
+    for name, module in sys.modules.copy().items():
+        spec = vars(module).get("__spec__") if type(module) is ModuleType else None
+        if type(spec) is ModuleSpec and spec.name == name and _may_be_own(spec):
+            older[name], notes.own_names[name] = spec, None
+    for name, spec in older.items():
+        if getattr(spec, "_initializing", False):
+            spec.__class__ = _RunningSpec
+        elif not notes.note_of(name):
+            _take_note(name, sys.modules[name], None)
+    finders = sys.meta_path
+    finders.insert(finders.index(PathFinder) if PathFinder in finders else 0, _Finder())
+
+
+class _RunningSpec(ModuleSpec):
+    """The spec of a module that is importing parallelz, so its own import has yet to end."""
+
+    def __setattr__(self, name: str, value: object) -> None:
+        super().__setattr__(name, value)
+        if name == "_initializing" and not value:
+            object.__setattr__(self, "__class__", ModuleSpec)
+            if self.name in sys.modules:
+                _take_note(self.name, sys.modules[self.name], [])
+
+
+class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if fullname in _thread.searched or self not in sys.meta_path:
+            return None
+        _thread.searched.add(fullname)
+        try:
+            behind = sys.meta_path[sys.meta_path.index(self) + 1 :]
+            finders = (each for each in behind if hasattr(each, "find_spec"))
+            specs = (each.find_spec(fullname, path, target) for each in finders)
+            spec = next(filter(None, specs), None)
+        finally:
+            _thread.searched.discard(fullname)
+        if spec and isinstance(loader := spec.loader, SourceFileLoader) and _may_be_own(spec):
+            vars(loader)["exec_module"] = partial(_import, fullname, loader, loader.exec_module)
+        return spec
+
+
+def _may_be_own(spec: ModuleSpec) -> bool:
+    file = str(spec.origin)
+    is_installed = "site-packages" in file or "dist-packages" in file
+    return file.endswith(".py") and not (is_installed or file.startswith(_INSTALLED))
+
+
+def _import(
+    name: str, loader: object, execute: Callable[[ModuleType], None], module: ModuleType
+) -> None:
+    vars(loader).pop("exec_module", None)
+    running, notes.own_names[name] = _thread.running, None
+    added = _forget(module)
+    _announce(name)
+    if not running:
+        _thread.before = _present_changes()
+    running.append(name)
+    try:
+        execute(module)
+        _take_note(name, module, _thread.before, added)
+        parent, _, last = name.rpartition(".")
+        if watchers and parent in sys.modules:  # they may import modules that expect this
+            vars(sys.modules[parent]).setdefault(last, module)
+    except BaseException as error:
+        error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next  # this frame
+        raise
+    finally:
+        running.pop()
+        if not running:
+            _note_side_effects(_thread.before)
+        _announce(running[-1] if running else "")
+
+
+def _announce(name: str) -> None:
+    for watcher in watchers:
+        watcher(name)
+
+
+def _forget(module: ModuleType) -> list[Change]:
+    """Drop the note of a module that is reloaded; return the variables added to it."""
+    if (node := notes.nodes.get(id(module))) is None:
+        return []
+    node.note.discard()
+    return [each for each in node.changes() if each.old is places.Absent]
+
+
+def _take_note(
+    name: str, module: ModuleType, before: list[Change] | None, added: Sequence[Change] = ()
+) -> None:
+    # A reload leaves the program's additions in place, but they are not the import's.
+    kept = [each for each in added if places.read(module, each.place) is each.value]
+    for each in kept:
+        places.write(module, each.place, places.Absent)
+    with suppress(Exception):
+        vars(module.__spec__)["parallelz_note"] = Note(name, module, before)
+    for each in kept:
+        places.write(module, each.place, each.value)
+
+
+def _present_changes() -> list[Change]:
+    with suppress(Exception):
+        found = notes.current().values()
+        return notes.changes_in(found, notes.altered_ids(found, is_quick=True), is_quick=True)
+    return []
+
+
+def _note_side_effects(before: list[Change]) -> None:
+    """Note what an import has changed in other modules."""
+    with suppress(Exception):
+        earlier = {each.key: each for each in before}
+        for each in notes.changes_in(notes.current().values(), is_quick=True):
+            known = earlier.get(each.key)
+            if known is None or not places.is_same(known.value, each.value):
+                each.node.note.set_by_imports[each.key] = each.value

@@ -1,0 +1,305 @@
+"""The state of each of the user's modules at the end of its import, and what differs now.
+
+A *node* is an object that such a module reaches. Modules, classes, functions, containers and
+the user's objects are compared place by place. Anything else is compared by a checksum.
+"""
+
+from __future__ import annotations
+
+import sys
+from itertools import chain
+from operator import is_
+from types import BuiltinFunctionType, FunctionType, GetSetDescriptorType, ModuleType
+from weakref import WeakValueDictionary
+
+from parallelz.system.imports import places
+from parallelz.system.imports.places import ALL, ATOMS, ATTRIBUTE, CONTENT, FIELD, ITEM, Absent
+
+TYPE_CHECKING = False  # typing is slow to import
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+    from typing import Any
+
+Path = tuple["Any", ...]
+"""The name of a module, and the places that lead from there to an object."""
+
+ITEMS_MAX = 1000  # a longer container gets a checksum
+QUICK_BYTES_MAX = 64 * 1024  # larger checksums are not computed again for each import
+
+_CONSTANT_PACKAGES = frozenset(
+    ["__future__", "datetime", "decimal", "enum", "logging", "pathlib", "re", "typing"]
+)
+_SKIPPED = ATOMS | {BuiltinFunctionType, GetSetDescriptorType, ModuleType, range}
+_BOOKKEEPING = frozenset(["_abc_impl", "_value2member_map_", "_member_map_", "_member_names_"])
+
+own_names: dict[str, None] = {}
+"""The modules that were noted, or will be when their imports end."""
+
+nodes: WeakValueDictionary[int, Node] = WeakValueDictionary()
+"""By the ids of their values."""
+
+
+class Node:
+    """An object, with its tables or its checksum at the end of the import."""
+
+    __slots__ = ("__weakref__", "checksum", "note", "path", "tables", "value")
+
+    def __init__(self, note: Note, path: Path, value: object) -> None:
+        self.note, self.path = note, path
+        self.value: Any = value
+        self.tables: places.Tables = {}
+        self.checksum: Any = None
+
+    def noted(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
+        """Return what the import has left in a place."""
+        if place == ALL and ITEM in self.tables:
+            return (*self.tables[ITEM],)
+        return self.tables.get(place[0], {}).get(place[1], Absent)
+
+    def is_altered(self) -> bool:
+        """Return whether it has a checksum, and that has changed."""
+        return bool(self.checksum) and _checksum_of(self.value).value != self.checksum.value
+
+    def changes(self, altered: Collection[int] = ()) -> Iterator[Change]:
+        """Yield the places that have other values now, or objects with these ids."""
+        if ITEM in self.tables and _is_long(self.value):  # too many to list; see `altered_ids`
+            yield Change(self, ALL, places.read(self.value, ALL))
+            return
+        for kind, now in places.tables_of(self.value).items():
+            before = self.tables.get(kind, {})
+            has_same_keys = _are_identical(now, before)
+            if has_same_keys and not altered and _are_identical(now.values(), before.values()):
+                continue
+            for key in before | now:
+                old, new = before.get(key, Absent), now.get(key, Absent)
+                ids = map(id, new if kind == CONTENT else [new])
+                is_changed = not places.is_same(old, new) or any(k in altered for k in ids)
+                if is_changed and not self.ignores(kind, key, new):
+                    yield Change(self, (kind, key), new)
+            if kind == ITEM and not places.is_same((*before,), (*now,)):
+                yield Change(self, ALL, (*now,))
+
+    def ignores(self, kind: str, key: Any, value: object) -> bool:  # noqa: ANN401 - any key
+        """Return whether Python itself maintains a place."""
+        if kind != ATTRIBUTE or type(key) is not str:
+            return False
+        if type(value) is ModuleType:
+            return value.__name__ == f"{self.path[0]}.{key}"
+        if key.endswith("__") and issubclass(type(self.value), (type, ModuleType)):
+            return not callable(value) or key.startswith("__annotate")
+        return key in _BOOKKEEPING
+
+
+class Change:
+    """A place whose value differs from the note. Its `names` lead there from the module."""
+
+    def __init__(self, node: Node, place: places.Place, value: object) -> None:
+        self.node, self.place = node, place
+        self.value: Any = value
+        self.key = (id(node.value), place)
+        self.path: Path = (*node.path, place)
+        self.module: str = node.path[0]
+        self.names = [str(key) for kind, key in self.path[1:] if kind in (ATTRIBUTE, FIELD)]
+        imported = node.note.set_by_imports
+        self.is_by_import = self.key in imported and places.is_same(imported[self.key], value)
+
+    @property
+    def old(self) -> Any:  # noqa: ANN401 - any object
+        """The value after the import."""
+        return self.node.noted(self.place)
+
+    @property
+    def label(self) -> str:
+        """Its name in messages, such as ``config.solver.steps``."""
+        return ".".join([self.module, *self.names]).partition(".__closure__")[0]
+
+
+class Note:
+    """The nodes that a module was the first to reach. It lives in the module's spec.
+
+    Attributes
+    ----------
+    before
+        The changes of other modules when its import began. None: that was before parallelz's.
+    set_by_imports
+        What the imports of other modules have put into its places, as into a registry.
+    """
+
+    def __init__(self, name: str, module: ModuleType, before: list[Change] | None) -> None:
+        self.before = before
+        self.set_by_imports: dict[tuple[int, places.Place], Any] = {}
+        self.functions: list[Node] = []
+        self.holders: list[Node] = []
+        self.opaque: list[Node] = []
+        self.dicts: list[dict[object, object]] = []
+        self._views: list[Any] = []  # of the holders, for a comparison that runs in C
+        self._has_fields = False
+        waiting: list[tuple[Path, object]] = [((name,), module)]
+        for path, value in waiting:  # it grows meanwhile
+            if value is module or (id(value) not in nodes and _belongs_to_user(path, value)):
+                node = nodes[id(value)] = Node(self, path, value)
+                self._add(node)
+                waiting += (each for each in _children_of(node) if each[1] is not module)
+        self._lengths = [*map(len, self._views)]
+        self._viewed = [*chain.from_iterable(self._views)]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (bool, ())  # a module that goes by value has no note
+
+    def _add(self, node: Node) -> None:
+        value, kind = node.value, type(node.value)
+        if kind is FunctionType and value.__globals__.get("__name__") in own_names:
+            node.tables = places.tables_of(value)
+            self.functions.append(node)
+        elif kind in (classmethod, staticmethod, property):
+            node.tables = {FIELD: places.tables_of(value)[FIELD]}
+            self.opaque.append(node)
+        elif kind.__module__ not in own_names and (inner := _wrapped_by(value)):
+            node.tables = {ATTRIBUTE: {"__wrapped__": inner}}  # the rest is a library's cache
+            self.opaque.append(node)
+        elif _is_long(value) or not places.is_plain(kind, own_names):
+            node.checksum = _checksum_of(value)
+            self.opaque.append(node)
+        else:
+            node.tables = places.tables_of(value)
+            self.holders.append(node)
+            self._has_fields |= FIELD in node.tables
+            self._views.append(places.attributes_of(value).values())
+            if ITEM in node.tables:
+                self.dicts.append(value)
+                self._views += dict.keys(value), dict.values(value)
+            elif kind in places.COLLECTIONS:
+                self._views.append(value)
+
+    def may_have_changed(self) -> bool:
+        """Return whether it is worth comparing the `holders` one by one."""
+        return (
+            self._has_fields
+            or [*map(len, self._views)] != self._lengths
+            or not all(map(is_, chain.from_iterable(self._views), self._viewed))
+        )
+
+    def discard(self) -> None:
+        """Leave its objects to the next note of a module that is reloaded."""
+        for node in (*self.functions, *self.holders, *self.opaque):
+            nodes.pop(id(node.value), None)
+
+
+def note_of(name: str) -> Note | None:
+    """Return the note of an imported module."""
+    spec = places.attributes_of(sys.modules.get(name)).get("__spec__")
+    return getattr(spec, "parallelz_note", None) or None
+
+
+def current() -> dict[str, Note]:
+    """Return the notes of the modules in `sys.modules`."""
+    return {name: note for name in [*own_names] if (note := note_of(name))}
+
+
+def altered_ids(notes: Collection[Note], *, is_quick: bool = False) -> set[int]:
+    """Return the ids of the objects that were changed, and can only be replaced as a whole."""
+    found = {
+        id(node.value)
+        for note in notes
+        for node in note.opaque
+        if node.checksum and not (is_quick and node.checksum.nbytes > QUICK_BYTES_MAX)
+        if node.is_altered()
+    }
+    found.update(id(k) for note in notes for k in note.dicts if dict.__len__(k) > ITEMS_MAX)
+    count = 0
+    while count != len(found):
+        count = len(found)
+        frozen = (k for note in notes for k in note.holders if places.is_frozen(k.value))
+        found |= {id(node.value) for node in frozen if any(node.changes(found))}
+    return found
+
+
+def changes_in(
+    notes: Collection[Note], altered: Collection[int] = (), *, is_quick: bool = False
+) -> list[Change]:
+    """Return what differs from these notes. A quick search leaves out functions."""
+    return [
+        change
+        for note in notes
+        if not is_quick or altered or note.may_have_changed()
+        for node in chain(note.holders, () if is_quick else note.functions)
+        if not places.is_frozen(node.value) and id(node.value) not in altered
+        for change in node.changes(altered)
+    ]
+
+
+def nodes_in(value: object) -> list[Node]:
+    """Return the nodes of an object and of the data in it, without code."""
+    found: dict[Node, None] = {}
+    waiting = [value]
+    for each in waiting:  # it grows meanwhile
+        node = nodes.get(id(each))
+        is_code = issubclass(type(each), (type, FunctionType, ModuleType)) or _wrapped_by(each)
+        if node and node not in found and not is_code:
+            found[node] = None
+            waiting += (child for _, child in _children_of(node))
+    return [*found]
+
+
+def find(path: Path) -> object:
+    """Return the object that the import has put at a path; raise LookupError if it has not."""
+    if path[0] not in sys.modules:
+        __import__(path[0])
+    value: object = sys.modules[path[0]]
+    for kind, key in path[1:]:
+        node = nodes.get(id(value))
+        tables = node.tables if node and node.tables else places.tables_of(value)
+        value = tables[kind][""][key] if kind == CONTENT else tables[kind][key]
+    return value
+
+
+def is_of_library(name: str, value: object) -> bool:
+    """Return whether a library owns an object, as after ``from os import environ``."""
+    parts = str(type(value).__module__).split(".")
+    homes = ["sys", *(".".join(parts[: end + 1]) for end in range(len(parts)))]
+    modules = (sys.modules.get(each) for each in homes if each not in own_names)
+    return any(places.attributes_of(each).get(name, Absent) is value for each in modules)
+
+
+def _belongs_to_user(path: Path, value: Any) -> bool:  # noqa: ANN401 - any object
+    kind = type(value)
+    if kind is FunctionType or issubclass(kind, type):
+        return value.__module__ in own_names
+    if (
+        issubclass(kind, ModuleType)
+        or str(kind.__module__).partition(".")[0] in _CONSTANT_PACKAGES
+        or type(kind).__module__ == "enum"
+        or (kind is tuple and ATOMS.issuperset(map(type, value)))
+    ):
+        return False
+    return len(path) > 2 or not is_of_library(path[1][1], value)
+
+
+def _children_of(node: Node) -> list[tuple[Path, object]]:
+    if issubclass(type(node.value), set):  # its order differs between processes
+        return []
+    return [
+        ((*node.path, (kind, key)), value)
+        for kind, table in node.tables.items()
+        for key, value in (enumerate(table[""]) if kind == CONTENT else table.items())
+        if type(value) not in _SKIPPED and not node.ignores(kind, key, value)
+    ]
+
+
+def _wrapped_by(value: object) -> object:
+    return callable(value) and places.attributes_of(value).get("__wrapped__")
+
+
+def _is_long(value: Any) -> bool:  # noqa: ANN401 - any object
+    is_container = issubclass(type(value), (dict, *places.COLLECTIONS))
+    return is_container and places.base_of(value).__len__(value) > ITEMS_MAX
+
+
+def _checksum_of(value: object) -> Any:  # noqa: ANN401 - its class is imported late
+    from parallelz.system.imports.checksums import Checksum  # pickle is slow to import
+
+    return Checksum(value)
+
+
+def _are_identical(now: Collection[object], before: Collection[object]) -> bool:
+    return len(now) == len(before) and all(map(is_, now, before))

@@ -1,0 +1,166 @@
+"""Reads and writes the places where an object holds others, without running its code."""
+
+from __future__ import annotations
+
+from _thread import _local
+from collections import OrderedDict, deque
+from functools import partial
+from types import (
+    CellType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+)
+
+TYPE_CHECKING = False  # typing is slow to import
+if TYPE_CHECKING:
+    from collections.abc import Container
+    from typing import Any
+
+ATTRIBUTE, FIELD, ITEM, CONTENT = "attribute", "field", "item", "content"
+"""Kinds of places: in a ``__dict__``, behind a descriptor, in a dict, and all of a list."""
+
+Place = tuple[str, "Any"]
+Tables = dict[str, "dict[Any, Any]"]
+"""The values in an object, by the kind and the key of their places."""
+
+ALL: Place = (CONTENT, "")
+"""Holds the items of a sequence or set, or the keys of a dict, as a tuple."""
+
+ATOMS = frozenset([int, float, complex, bool, str, bytes, type(None)])
+COLLECTIONS = (list, set, deque, tuple)
+
+_FIELDS: dict[type, tuple[str, ...]] = {
+    FunctionType: ("__defaults__", "__kwdefaults__", "__closure__"),
+    CellType: ("cell_contents",),
+    MethodType: ("__self__", "__func__"),
+    partial: ("func", "args", "keywords"),
+    classmethod: ("__func__",),
+    staticmethod: ("__func__",),
+    property: ("fget", "fset"),
+}
+_PLAIN_BASES = (object, SimpleNamespace, _local, *COLLECTIONS)
+_PLAIN_LIBRARIES = ("abc", "argparse", "collections", "pydantic", "pydantic_settings", "typing")
+
+
+class Absent:
+    """Stands for the value of a place that does not exist."""
+
+
+def is_plain(kind: type, own_modules: Container[str]) -> bool:
+    """Return whether `tables_of` shows the whole state of the objects of a class."""
+    return (
+        kind in _FIELDS
+        or issubclass(kind, (dict, type, ModuleType))
+        or all(
+            base in _PLAIN_BASES
+            or base.__module__ in own_modules
+            or str(base.__module__).partition(".")[0] in _PLAIN_LIBRARIES
+            for base in kind.__mro__
+        )
+    )
+
+
+def attributes_of(holder: Any) -> Any:  # noqa: ANN401 - any object
+    """Return the ``__dict__`` of an object, or an empty dict."""
+    kind = type(holder)
+    if issubclass(kind, (type, _local)):
+        return vars(holder)
+    return object.__getattribute__(holder, "__dict__") if kind.__dictoffset__ else {}
+
+
+def tables_of(holder: Any) -> Tables:  # noqa: ANN401 - any object
+    """Return a shallow copy of what a plain object holds."""
+    kind = type(holder)
+    if issubclass(kind, type):
+        return {ATTRIBUTE: vars(holder).copy()}
+    tables: Tables = {}
+    if (attributes := attributes_of(holder)) is not holder:
+        tables[ATTRIBUTE] = dict(attributes)
+    if names := _FIELDS.get(kind) or _slot_names(kind):
+        tables[FIELD] = {name: _field(holder, name) for name in names}
+    if issubclass(kind, dict):
+        tables[ITEM] = dict(base_of(holder).items(holder))
+    elif issubclass(kind, COLLECTIONS):
+        tables[CONTENT] = {"": (*base_of(holder).__iter__(holder),)}
+    return tables
+
+
+def read(holder: Any, place: Place) -> Any:  # noqa: ANN401 - any object
+    """Return the value in a place."""
+    kind, key = place
+    if kind == CONTENT:
+        return (*base_of(holder).__iter__(holder),)
+    if kind == FIELD:
+        return _field(holder, key)
+    if kind == ITEM:
+        return dict.get(holder, key, Absent)
+    return attributes_of(holder).get(key, Absent)
+
+
+def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any object
+    """Put a value into a place, even in a frozen object."""
+    kind, key = place
+    if kind == CONTENT:
+        _fill(holder, value)
+    elif kind == FIELD or issubclass(type(holder), type):
+        base: Any = object if kind == FIELD else type
+        if value is not Absent:
+            base.__setattr__(holder, key, value)
+        elif read(holder, place) is not Absent:
+            base.__delattr__(holder, key)
+    else:
+        table = holder if kind == ITEM else attributes_of(holder)
+        if value is not Absent:
+            base_of(table).__setitem__(table, key, value)
+        elif dict.__contains__(table, key):
+            base_of(table).__delitem__(table, key)
+
+
+def is_frozen(holder: object) -> bool:
+    """Return whether `write` cannot change an object."""
+    return issubclass(type(holder), (tuple, MethodType, partial))
+
+
+def is_same(old: Any, new: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether two values are one object, or are equal and immutable."""
+    if old is new or type(old) is not type(new):
+        return old is new
+    if type(old) is tuple:
+        return len(old) == len(new) and all(map(is_same, old, new))
+    return type(old) in ATOMS and bool(old == new)
+
+
+def base_of(container: object) -> Any:  # noqa: ANN401 - a class of containers
+    """Return the built-in class whose methods access a container."""
+    if (kind := type(container)) is dict or kind in COLLECTIONS:
+        return kind
+    return next(base for base in (OrderedDict, dict, *COLLECTIONS) if issubclass(kind, base))
+
+
+def _fill(container: Any, items: tuple[object, ...]) -> None:  # noqa: ANN401 - any container
+    base = base_of(container)
+    if issubclass(base, dict):  # only its order
+        for key in items:
+            value = read(container, (ITEM, key))
+            write(container, (ITEM, key), Absent)
+            write(container, (ITEM, key), value)
+    else:
+        base.clear(container)
+        (base.update if base is set else base.extend)(container, items)
+
+
+def _slot_names(kind: type) -> list[str]:
+    if not hasattr(kind, "__slots__"):
+        return []
+    tables = (vars(base) for base in kind.__mro__ if "__slots__" in vars(base))
+    return [k for table in tables for k in table if type(table[k]) is MemberDescriptorType]
+
+
+def _field(holder: object, name: str) -> object:
+    try:
+        return object.__getattribute__(holder, name)
+    except (AttributeError, ValueError):  # an empty slot or cell
+        return Absent

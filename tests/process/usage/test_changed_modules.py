@@ -1,0 +1,327 @@
+"""What a program has changed in its modules reaches the tasks of its maps, and no others."""
+
+import os
+import subprocess
+import sys
+import warnings
+from textwrap import dedent
+
+import pytest
+
+import parallelz
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+TIMEOUT_S = 120
+
+
+@pytest.fixture
+def run(cluster, cluster_profile_dir, tmp_path, monkeypatch):
+    """Return a function that runs a script beside some modules, and returns its warnings."""
+    monkeypatch.syspath_prepend(tmp_path)
+    names, rc = [], parallelz.Client(profile_dir=cluster_profile_dir)
+
+    def each(f, **options):
+        return parallelz.map(f, [1, 2], progress=False, **options)
+
+    def same(f, **options):
+        assert each(f, **options) == [f(1), f(2)]
+
+    def run(script, **modules):
+        for name, text in modules.items():
+            (tmp_path / f"{name}.py").write_text(dedent(text))
+        names.extend(modules)
+        script = f"import {names[0]}\n{dedent(script)}"
+        monkeypatch.setattr(sys.modules["__main__"], "_ih", [script], raising=False)
+        main = {"__name__": "__main__", "each": each, "same": same, "folder": tmp_path}
+        with parallelz.using(rc), warnings.catch_warnings(record=True, action="always") as seen:
+            exec(script, main | {"rc": rc})
+        return [str(each.message) for each in seen]
+
+    yield run
+    rc.close()
+    for name in names:
+        sys.modules.pop(name, None)
+
+
+SETTINGS = """
+    import collections, configparser, dataclasses, enum, functools, os, threading
+    import numpy as np
+
+    class Mode(enum.Enum):
+        FAST, EXACT = 1, 2
+
+    @dataclasses.dataclass(slots=True)
+    class Solver:
+        tol: float = 1
+
+    class Model:
+        mass = 1
+        def __init__(self): self.reset()
+        def reset(self): self.dt, self.data = dt, data
+        def __call__(self): return self.mass, self.dt, self.data
+
+    AUTO = object()
+    dt, data, is_fast, mode, choice, _lazy = 1, None, False, Mode.FAST, None, None
+    options = {"a": 1, "pid": os.getpid(), "lock": threading.Lock()}
+    solver, ini, table, hooks = Solver(), configparser.ConfigParser(), {}, []
+    grid = np.ones((4, 4))
+    column, pair = grid[:, 1], (np.zeros(2), [])
+
+    def load(values): globals().update(values)
+    def force(x, k=1): return k * x
+    def lazy():
+        global _lazy
+        if _lazy is None: _lazy = Solver()
+        return _lazy
+
+    def run(x):
+        options["item"] = x
+        return (
+            Model()(), is_fast, mode, choice is AUTO, options.get("a"), options.get("b"),
+            options["pid"] == os.getpid(), solver.tol, ini.sections(), len(table), force(x),
+            [f(x) for f in hooks], column.sum(), grid.sum(), pair[0].sum(), pair[1], lazy().tol,
+        )
+"""
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "lab.load({'dt': 2, 'data': [1], 'is_fast': True})",
+        "lab.mode, lab.choice = lab.Mode.EXACT, lab.AUTO",
+        "lab.options['b'] = lab.options.pop('a')",
+        "lab.solver.tol = lab.Model.mass = lab.lazy().tol = 2",
+        "lab.ini.read_string('[run]')",
+        "lab.table.update(dict.fromkeys(range(5000)))",
+        "lab.grid[2, 1] = lab.pair[0][1] = 5; lab.pair[1].append(1)",
+        "lab.grid = lab.np.ones(300_000)",
+        "plain = lab.force; lab.force = lambda x: 3 * plain(x)",
+        "lab.force.__defaults__ = (4,); lab.Model.__call__ = lambda self: 7",
+        "factor = 3; lab.hooks.append(lambda x: factor * x)",
+    ],
+)
+def test_a_change_travels(run, change):
+    assert run(f"same(lab.force)\n{change}\nsame(lab.run)", lab=SETTINGS) == []
+
+
+SET_UP = """
+import os, sqlite3, sys, threading, types
+k = 1
+def prepare(): sys.__dict__.setdefault("prepared_modules", []).append(__file__)
+def run(x):
+    return set_up(), k * x, sys.__dict__.get("prepared_modules", []).count(__file__)
+"""
+
+ONCE = {
+    "global": """
+        first = True
+        def set_up():
+            global first
+            if first: prepare(); first = False""",
+    "object": """
+        class Backend:
+            def __init__(self): self.state = None
+            def start(self):
+                if self.state != "up": prepare(); self.state = "up"
+        backend = Backend()
+        def set_up(): backend.start()""",
+    "class": """
+        class Backend:
+            is_up = False
+            def __init__(self):
+                if not self.is_up: prepare(); type(self).is_up = True
+        def set_up(): Backend()""",
+    "dict": """
+        state = {"count": 0}
+        def set_up():
+            if not state["count"]: prepare(); state["count"] = 1""",
+    "closure": """
+        def once(f):
+            done = False
+            def call():
+                nonlocal done
+                if not done: f(); done = True
+            return call
+        set_up = once(prepare)""",
+    "function": """
+        def set_up():
+            if not hasattr(set_up, "done"): prepare(); set_up.done = True""",
+    "default": """
+        def set_up(done=[]):
+            if not done: prepare(); done.append(1)""",
+    "helper": """
+        state = types.SimpleNamespace(done=False)
+        def mark(it): it.done = True
+        def set_up():
+            if not state.done: prepare(); mark(state)""",
+    "dict in a helper": """
+        state = {}
+        def once(table, key, f):
+            if key not in table: f(); table[key] = True
+        def set_up(): once(state, "library", prepare)""",
+    "computed name": """
+        done = False
+        def start_it():
+            global done
+            if not done: prepare(); done = True
+        def set_up(name="it"): globals()["start_" + name]()""",
+    "process id": """
+        local = threading.local()
+        def set_up():
+            if not hasattr(local, "pid"): local.pid = os.getpid()
+            return local.pid == os.getpid()""",
+    "singleton": """
+        class Backend:
+            def __init__(self): prepare()
+        backend = None
+        def set_up():
+            global backend
+            backend = backend or Backend()""",
+    "cached property": """
+        import functools
+        class Backend:
+            @functools.cached_property
+            def pid(self): return os.getpid()
+        backend = Backend()
+        def set_up(): return backend.pid == os.getpid()""",
+    "list": """
+        done, steps = False, []
+        def fill(into): into.append(1)
+        def set_up():
+            global done
+            if not done: fill(steps); done = True
+            return steps""",
+}
+
+
+@pytest.mark.parametrize("kind", ONCE)
+def test_workers_do_their_own_one_time_set_up(run, kind):
+    script = "lab.run(0); lab.k = 2; same(lab.run); same(lab.run)"
+    assert run(script, lab=SET_UP + dedent(ONCE[kind])) == []
+
+
+PLAIN = """
+    import functools
+    k, other, memo, log, has_log = 1, 1, {}, None, False
+    def load(**values): globals().update(values)
+    def reset():
+        global k
+        k = 1
+    def run(x): return k * x, other
+    cached = functools.cache(run)
+    def remembered(x):
+        if x not in memo: memo[x] = run(x)
+        return memo[x], cached(x)
+    def logged(x): return has_log and log.locked(), k
+"""
+
+
+def test_a_sweep_renews_memos_and_leaves_other_calls_alone(run):
+    script = """
+        for lab.k in (1, 2, 1, 3):
+            lab.memo.clear(), lab.cached.cache_clear()
+            same(lab.remembered)
+        assert set(rc[:].apply_sync(lab.run, 1)) == {(1, 1)}
+    """
+    (text,) = run(script, lab=PLAIN)
+    assert "there, lab.k is as the import sets it" in text
+
+
+@pytest.mark.parametrize(
+    ("call", "k"),
+    [
+        ("rc.add_initializer(lab.reset)", 1),
+        ("rc[:].apply_sync(lab.reset)", 1),
+        ("rc[:].execute('import lab; lab.k = 1', block=True)", 1),
+        ("rc[:].execute('import lab; lab.reset()', block=True)", 1),
+        ("rc[:].apply_sync(lab.load, k=7, other=2)", 7),
+    ],
+)
+def test_what_engines_have_set_wins(run, call, k):
+    script = f"{call}\nlab.load(k=5, other=2)\nassert each(lab.run)[0] == ({k}, 2)"
+    assert run(script, lab=PLAIN) == []
+
+
+def test_a_variable_that_engines_may_have_set_stays_with_a_warning(run):
+    script = "rc[:].apply_sync(lab.load, k=1); lab.k = 5; assert each(lab.run)[0] == (1, 1)"
+    assert "keeps its own value of lab.k" in run(script, lab=PLAIN)[0]
+
+
+def test_a_change_that_cannot_travel_is_named_if_the_map_reads_it(run):
+    script = "import threading; lab.load(log=threading.Lock(), has_log=True, k=2)"
+    assert run(f"{script}\nsame(lab.run)", lab=PLAIN) == []
+    assert "changed lab.log, but" in run("same(lab.logged)")[0]
+
+
+def test_imports_see_the_settings_of_their_time_and_keep_their_own_effects(run):
+    early = "import os, lab; lab.other = os.getpid(); from lab import k"
+    late = """
+        import os, early, lab
+        from lab import k
+        def run(x): return early.k, k, lab.k, lab.other == os.getpid()
+    """
+    script = "import early; lab.k = [2]; import late; same(late.run); lab.k = 3; same(late.run)"
+    assert run(script, lab=PLAIN, early=early, late=late) == []
+    texts = run("import importlib, late; importlib.reload(late); each(late.run)")
+    assert "another value of late.k" in texts[0]
+
+
+def test_a_map_does_not_find_what_was_cached_without_its_patch(run):
+    script = """
+        lab.force = lambda x: 5 * x
+        view = rc.load_balanced_view().with_flags(cache=folder / "cache")
+        assert view.map_sync(lab.run, [1, 2]) == [1, 2]
+        same(lab.run, cache=folder / "cache")
+        lab.unread = 1
+        count = len(rc.history)
+        same(lab.run, cache=folder / "cache")
+        assert len(rc.history) == count
+    """
+    assert len(run(script, lab="def force(x): return x\ndef run(x): return force(x)")) == 1
+
+
+def test_modules_that_are_older_than_parallelz(tmp_path):
+    (tmp_path / "old.py").write_text("a = 1\nb = 1")
+    (tmp_path / "driver.py").write_text(
+        "import os, old, parallelz\nc, pid = 1, os.getpid()\n"
+        "def run(_): return old.a, old.b, c, pid == os.getpid()"
+    )
+    (tmp_path / "job.py").write_text(
+        "import old; old.a = 2\nimport driver, parallelz\nold.b = driver.c = 3\n"
+        "with parallelz.Cluster(n=1) as rc, parallelz.using(rc):\n"
+        "    print(*parallelz.imap(driver.run, [0])); rc[0].apply_sync(driver.run, 0)"
+    )
+    done = subprocess.run(
+        [sys.executable, "job.py"],
+        cwd=tmp_path,
+        env=os.environ | {"IPYTHONDIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=True,
+    )
+    assert done.stdout.strip() == "(1, 3, 3, True)"
+    assert "another value of old.a than" in done.stderr
+    assert "old.a is as the import sets it" in done.stderr
+
+
+def test_a_notebook_gets_the_list_of_its_loop(tmp_path):
+    jupyter = pytest.importorskip("jupyter_client.manager")
+    (source := tmp_path / "lab.py").write_text(dedent(PLAIN))
+    manager, client = jupyter.start_new_kernel(startup_timeout=TIMEOUT_S, cwd=str(tmp_path))
+
+    def printed_by(cell):
+        shown = []
+        cell += "\nprint(parallelz.map(lab.run, [2], n=1, progress=False), lab.run(2))"
+        client.execute_interactive(cell, output_hook=shown.append, timeout=TIMEOUT_S)
+        return "".join(each["content"].get("text", "") for each in shown).strip()
+
+    try:
+        first = "%load_ext autoreload\n%autoreload 2\nimport parallelz, lab\nlab.load(k=3)"
+        assert printed_by(first) == "[(6, 1)] (6, 1)"
+        source.write_text(dedent(PLAIN).replace("k * x, other", "k + x, 9") + "print(end='')")
+        assert printed_by("lab.k = 5") == "[(7, 9)] (7, 9)"
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel()
