@@ -309,3 +309,11 @@ def test_tasks_of_two_clients_that_are_alike_in_every_respect_get_their_turns():
         play.core.handle(submission, client, 1.0, places=False)
     play(Tick())
     assert len(play.running) == 1
+
+
+def test_a_host_is_claimed_only_when_other_tasks_compete():
+    play = Play(3, 3)
+    play.submit(4, core_count=2)
+    assert not play.core.board.planner.claims
+    play.submit(10)
+    assert len(play.core.board.planner.claims) == 1

@@ -506,3 +506,11 @@ def test_a_late_client_stops_only_the_answered_tasks_of_a_placed_slice(is_first_
     actions += cluster.do(finish(2, ok=False), engine_session(0))
     assert [number for number, _ in ended(actions)] == [answered]
     assert placed(actions) == [(awaited, 0)]
+
+
+def test_a_host_that_is_lost_during_the_restart_uses_host_retries():
+    cluster = Restarted(0, 1)
+    cluster.do(SubmitTask(task(0), b"f", 0.0, options=TaskOptions(host_retries=3)), ME)
+    cluster.do(submit(1), ME)
+    actions = cluster.loaded() + cluster.returns(1) + cluster.do(lose(0))
+    assert (placed(actions), ended(actions)) == ([(0, 1)], [(1, "engine-lost")])

@@ -95,6 +95,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             TaskOptions(
                 Dependency(after, every, success, not success) if after else None,
                 retries=retries,
+                host_retries=retries % 2,
                 priority=data.draw(st.sampled_from([0, 0, 0, 5, -5])),
             ),
             is_alone=data.draw(st.booleans()),

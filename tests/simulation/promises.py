@@ -181,7 +181,7 @@ class Promises:
         return True
 
     def _starts_max(self, plan: Plan) -> int:
-        return 1 + plan.retries
+        return 1 + plan.retries + plan.host_retries
 
     def _start(self, task_id: TaskId, run: Run, options: TaskOptions) -> Iterator[str]:
         if options.engine_ids is not None and run.engine_id not in options.engine_ids:

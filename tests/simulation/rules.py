@@ -66,6 +66,7 @@ class Rules:
         yield from self._stops()
         for task_id, runs in self._witness.starts.items():
             yield from self._retries(task_id)
+            yield from self._host_retries(task_id)
             yield from self._pauses(task_id, sorted(runs, key=lambda run: run.run))
             yield from self._lengths(task_id, runs)
         for plan in self._plans.values():
@@ -125,6 +126,18 @@ class Rules:
                 yield f"{task_id} was lost after {most} runs with {plan.retries} retries"
         elif end.status in ("ok", "error") and not least <= end.run_count <= most:
             yield f"{task_id} ran {most} times, of which {end.run_count} were counted"
+
+    def _host_retries(self, task_id: TaskId) -> Iterator[str]:
+        """A task fails with a lost host only when its `host_retries` are used up."""
+        end, count = self._watch.end_of(task_id), len(self._watch.placements[task_id])
+        is_lost = end is not None and end.status == "engine-lost"
+        # Only the error for a lost host or job gives this advice.
+        if (
+            is_lost
+            and count <= self._plans[task_id].host_retries
+            and "retries=" in str(end.error)
+        ):
+            yield f"{task_id} failed with its host after {count} placements"
 
     def _pauses(self, task_id: TaskId, runs: Sequence[Run]) -> Iterator[str]:
         """What refused an engine does not go there again; what is to wait a while does."""

@@ -88,6 +88,11 @@ class Plan(NamedTuple):
         """How many runs may follow the first."""
         return 0 if self.options is None else self.options.retries
 
+    @property
+    def host_retries(self) -> int:
+        """How many more runs may follow those that were lost with their host."""
+        return 0 if self.options is None else self.options.host_retries
+
 
 class Run(NamedTuple):
     """One start of a task."""

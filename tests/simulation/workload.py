@@ -161,6 +161,8 @@ class Script:
         retries = self._random.choice([0, 0, 1])
         self._count += len(works)
         options, start = TaskOptions(retries=retries) if retries else None, works[0].value
+        if start % 4 == 1:  # as a cached map
+            options = TaskOptions(retries=retries, host_retries=2)
         options = self._reserving(options)
         if start % 3:
             client.submit_map(works, options)

@@ -168,6 +168,9 @@ def test_a_recorder_may_be_behind_for_longer_than_it_may_fail(
         recording.check_timers(now_s)
         assert client.bulk.receiver.settled == settled
     assert f"for {given_up_s:g} s nothing could be recorded" in recording.notices[-1].text
+    if trouble:
+        recording.take_trouble(StoreTrouble("", 0))
+        assert recording.notices[-1].text.endswith("are still being recorded")
 
 
 def test_a_silent_recorder_is_named_once_and_long_before_it_is_given_up() -> None:

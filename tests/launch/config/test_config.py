@@ -22,6 +22,7 @@ from parallelz.launch.config.options import (
     controller_options,
     launcher_options_for,
     with_arguments,
+    with_heartbeat_for,
 )
 from parallelz.launch.config.sections import (
     COMMANDS,
@@ -467,6 +468,24 @@ def test_a_launcher_is_told_what_is_configured_and_given() -> None:
     told = launcher_options_for(configuration, engine_launcher("slurm"), {"queue": "short"})
     assert told == {"queue": "short", "nodes": 2}
     assert launcher_options_for(configuration, engine_launcher("local"), None) == {}
+
+
+@pytest.mark.parametrize(
+    ("count", "arguments", "given", "expected_s"),
+    [
+        (4000, {}, {}, (0.5, 2)),  # only Unix sockets
+        (50, {"controller_ip": "127.0.0.1"}, {}, (0.5, 2)),
+        (4000, {"controller_ip": "127.0.0.1"}, {}, (40, 10)),
+        (4000, {"controller_ip": "127.0.0.1", "host": "login"}, {}, (40, 30)),
+        (4000, {"controller_ip": "127.0.0.1"}, {"timeout_s": 5}, (40, 5)),
+        (4000, {"controller_ip": "127.0.0.1"}, {"period_s": 1}, (1, 2)),
+    ],
+)
+def test_a_large_cluster_has_slower_heartbeats(count, arguments, given, expected_s) -> None:
+    arguments = {"launcher_options": None, "controller_launcher_options": None, **arguments}
+    config = with_heartbeat_for(cluster_config({"Heartbeat": given}, arguments), count)
+    heartbeat = config.controller.heartbeat
+    assert (heartbeat.period_s, heartbeat.timeout_s) == expected_s
 
 
 def test_a_heartbeat_that_cannot_be_missed_is_refused() -> None:
