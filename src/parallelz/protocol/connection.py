@@ -21,13 +21,21 @@ CONNECTION_FILE_VERSION = 1
 class Heartbeat(msgspec.Struct, frozen=True):
     """Heartbeats on connections, which show that the network still works."""
 
-    period_s: Annotated[float, Option("seconds between two heartbeats", to_period)] = 0.5
+    period_s: Annotated[
+        float,
+        Option(
+            "seconds between two heartbeats",
+            to_period,
+            default_means="0.5, or 1 for every 100 engines of `n` or `n_max`",
+        ),
+    ] = 0.5
     timeout_s: Annotated[
         float,
         Option(
             "seconds without a heartbeat after which a process considers a connection broken,"
             " and connects again",
             to_period,
+            default_means="2, or 1 for every 400 engines",
         ),
     ] = 2.0
 
