@@ -151,9 +151,15 @@ READING = {
     ),
 }
 
+IN_ANY_ORDER = """
+        import warnings
+        warnings.filterwarnings("ignore", "several workers wrote")
+"""
+
 WRITING = {
     "csv_rows": Row(
-        """
+        IN_ANY_ORDER
+        + """
         import csv, gc
         with open("table.csv", "w", newline="", encoding="utf-8-sig") as table:
             writer = csv.writer(table)
@@ -166,7 +172,8 @@ WRITING = {
         spawn=NOT_SENT,
     ),
     "records_of_long_lines": Row(
-        """
+        IN_ANY_ORDER
+        + """
         def save(number):
             print(f">gene{number}", end=" ", file=genes, flush=True)
             print(*[number] * 9000, file=genes)
@@ -181,7 +188,8 @@ WRITING = {
         spawn=DAMAGE,
     ),
     "lines_of_a_busy_thread": Row(
-        """
+        IN_ANY_ORDER
+        + """
         import threading
 
         def monitor():
@@ -211,7 +219,8 @@ WRITING = {
         is_portable=False,
     ),
     "lines_into_a_pipe": Row(
-        """
+        IN_ANY_ORDER
+        + """
         pipe = subprocess.PIPE
         with subprocess.Popen("sort > out", shell=True, stdin=pipe, text=True) as sort:
             print("header", file=sort.stdin)
@@ -427,7 +436,9 @@ CONNECTIONS = {
 
         instrument = Instrument()
         result = each(lambda number: instrument.measure(number), range(20))
+        assert result == [*range(20)]
         """,
+        forks=Warns("share your program's connections"),
         spawn=NOT_SENT,
     ),
     "socket_of_one_worker_or_by_request": Row(

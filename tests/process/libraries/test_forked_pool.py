@@ -133,19 +133,20 @@ def test_only_a_script_that_has_not_chosen_it_is_told_why_nothing_is_forked(tmp_
 
 OPENMP = """
 import ctypes, ctypes.util
+from concurrent.futures import ThreadPoolExecutor
 from parallelz import Pool
 
 openmp = ctypes.CDLL(ctypes.util.find_library("gomp"))
 def region():
     openmp.GOMP_parallel(ctypes.CFUNCTYPE(None, ctypes.c_void_p)(lambda _: None), None, 2, 0)
 
-region()
+(threads := ThreadPoolExecutor()).submit(region).result()
 with Pool(1) as pool:
     print(pool.apply(abs, [-1]))
 """
 
 
-def test_a_program_whose_openmp_runs_is_not_forked(tmp_path):
+def test_a_program_whose_openmp_runs_for_another_thread_is_not_forked(tmp_path):
     if not pytest.importorskip("ctypes.util").find_library("gomp"):
         pytest.skip("OpenMP is not installed")
     out, err, _ = run(tmp_path, OPENMP)

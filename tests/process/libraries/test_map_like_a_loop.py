@@ -1,12 +1,15 @@
 """`parallelz.map` gives what the plain loop gives, or says why not, with forks and without."""
 
 import importlib.util
+import os
 import re
 import subprocess
 import sys
 import textwrap
 
 import pytest
+from helpers_daemons import need
+from helpers_fork_scripts import FORK_ROWS, PLOTS
 from helpers_map_scripts import ROWS, Error, Warns
 
 from parallelz.system.processes.forks import FORKS_SAFELY
@@ -28,25 +31,53 @@ def each(f, items, **options):
 """
 
 
-def run(script, directory):
+# As on a larger computer. Threads that spin would slow down a small one.
+THREADS = {"OMP_NUM_THREADS": "4", "OMP_WAIT_POLICY": "passive", "OPENBLAS_NUM_THREADS": "1"}
+
+
+def run(script, directory, *wrapper):
     directory.mkdir()
     (directory / "script.py").write_text(f"{HEAD}{textwrap.dedent(script)}\nprint(result)\n")
-    command = [sys.executable, "script.py", directory.name]
+    command = [*wrapper, sys.executable, "script.py", directory.name]
     return subprocess.run(
-        command, cwd=directory, capture_output=True, text=True, timeout=200, check=False
+        command,
+        cwd=directory,
+        env=os.environ | THREADS,
+        capture_output=True,
+        text=True,
+        timeout=200,
+        check=False,
     )
 
 
 @pytest.mark.parametrize("name", ROWS)
 def test_script(name, tmp_path):
-    row = ROWS[name]
+    compare(ROWS[name], tmp_path, ("forks", "spawn") if FORKS_SAFELY else ("spawn",))
+
+
+@pytest.mark.linux(reason="only Linux forks the program")
+@pytest.mark.parametrize("name", FORK_ROWS)
+def test_script_with_forks(name, tmp_path):
+    compare(FORK_ROWS[name], tmp_path, ["forks"])
+
+
+@pytest.mark.service
+@pytest.mark.linux(reason="only Linux forks the program")
+def test_tasks_save_plots_after_the_script_has_used_the_screen(tmp_path):
+    pytest.importorskip("tkinter", exc_type=ImportError)
+    need(["xvfb-run", "xauth"], "xvfb xauth", needs_root=False)
+    done = run(PLOTS, tmp_path / "forks", "xvfb-run", "--auto-servernum")
+    assert (done.stdout, done.stderr) == ("(6, 'tkagg')\n", "")
+
+
+def compare(row, tmp_path, kinds_of_workers):
     if row.needs and not importlib.util.find_spec(row.needs):
         pytest.skip(f"it needs {row.needs}")
     if not (row.is_portable or FORKS_SAFELY):
         pytest.skip("it needs the commands or forks of Linux")
     loop = run(row.script, tmp_path / "loop")
     assert loop.returncode == 0, loop.stderr
-    for workers in ("forks", "spawn") if FORKS_SAFELY else ("spawn",):
+    for workers in kinds_of_workers:
         done = run(row.script, tmp_path / workers)
         said = f"with {workers}:\n{done.stderr}"
         match getattr(row, workers):

@@ -12,6 +12,7 @@ pytestmark = [
 
 PROGRAM = """
 import ctypes, ctypes.util
+from concurrent.futures import ThreadPoolExecutor
 from parallelz.system.processes import native_threads
 from parallelz.system.processes.forks import library_with_threads
 
@@ -19,6 +20,8 @@ openmp, libc = ctypes.CDLL(ctypes.util.find_library("gomp")), ctypes.CDLL(None)
 libc.pthread_create(ctypes.byref(ctypes.c_ulong()), None, libc.pause, None)
 native_threads._SPIN_MAX_S = 30  # on a busy machine, the thread may start late
 assert native_threads.has_native_threads()
+region, other = lambda: openmp.GOMP_parallel(libc.getpid, None, 2, 0), ThreadPoolExecutor()
+region()  # these threads can be ended
 assert library_with_threads() == ""
 """
 
@@ -26,7 +29,7 @@ assert library_with_threads() == ""
 @pytest.mark.parametrize(
     "then",
     [
-        pytest.param("openmp.GOMP_parallel(libc.getpid, None, 2, 0)", id="its own thread"),
+        pytest.param("other.submit(region).result()", id="the pool of another thread"),
         pytest.param("native_threads._stack_of = lambda *_: open('/')", id="unreadable stack"),
     ],
 )

@@ -59,7 +59,7 @@ def begin_supervisor(
 
     internals.stop_recording_warnings()  # nobody would read this copy of the list
     if resources is not None:
-        resources.begin_supervisor()
+        resources.begin_supervisor(heritage.substitute)
     is_captured = heritage.is_for_one_call
     has_own_streams = not is_captured and _has_own_streams()
     program = Program(

@@ -218,6 +218,11 @@ class Heritage:
         set_namespace(self.names).adopt()
         current.set(Comparison(self))
 
+    def substitute(self, old: object, new: object) -> None:
+        """In a fork: make the program's references to an object lead to another one."""
+        if self.has(old):
+            self._objects[id(old)] = partial(_same, new)
+
     def has(self, obj: object) -> bool:
         """Return whether forks have this very object."""
         found = self._objects.get(id(obj))

@@ -18,8 +18,13 @@ from typing import IO
 from parallelz.system.unsharing.descriptors import OpenDescriptor
 
 
-def share_locks(files: Iterable[OpenDescriptor]) -> list[Callable[[], object]]:
-    """Replace `fcntl.flock` for later forks; return the functions to call after each task."""
+def share_locks(
+    files: Iterable[OpenDescriptor], substitute: Callable[[object, object], object]
+) -> list[Callable[[], object]]:
+    """Replace `fcntl.flock` for later forks; return the functions to call after each task.
+
+    `substitute` is called with the old function and the new one.
+    """
     after_task: list[Callable[[], object]] = []
     locked = {each.fd: each for each in files if each.is_regular and _is_locked(each.fd)}
     if sys.platform == "linux" and locked:
@@ -41,6 +46,7 @@ def share_locks(files: Iterable[OpenDescriptor]) -> list[Callable[[], object]]:
         for module in [*sys.modules.values()]:  # also after ``from fcntl import flock``
             if type(module) is ModuleType and vars(module).get("flock") is original:
                 vars(module)["flock"] = flock
+        substitute(original, flock)
         after_task.append(partial(fcntl.lockf, stand_in, fcntl.LOCK_UN))
     return after_task
 

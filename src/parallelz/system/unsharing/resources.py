@@ -47,9 +47,9 @@ class ProgramResources:
         self.after_task: list[Callable[[], object]] = []
         self._queues = queues.InheritedQueues([])
 
-    def begin_supervisor(self) -> None:
+    def begin_supervisor(self, substitute: Callable[[object, object], object]) -> None:
         """Prepare what all workers have in common, in the fork that starts them."""
-        self.after_task = share_locks(self.files.descriptors.values())
+        self.after_task = share_locks(self.files.descriptors.values(), substitute)
 
     def begin_worker(self, warn: Callable[[str], object]) -> None:
         """Separate this fork from the program; `warn` will be called during tasks."""
