@@ -215,7 +215,8 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
     last: list[object] = []  # `zip` never asks further, so the workers end before it comes
-    with Placement(call, count).workers() as workers, ExitStack() as shown:
+    placement = Placement(call, count)
+    with placement.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
         with defining_for_loop(workers.module_changes(call.f, call.sequences)):
             results = workers.view.imap(
@@ -248,6 +249,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             for number, value in enumerate(_values(call, results, workers), 1):
                 has_values |= value is not None
                 display.count_result()
+                placement.lost_forks.explain([value])
                 if number == count and results._is_exhausted():
                     last.append(with_writable_arrays(value))
                 else:

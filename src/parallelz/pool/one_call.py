@@ -232,6 +232,7 @@ def map(
         with suppress(CacheMiss):
             return _run(call, placement.no_workers(), check_count)
     values = _run(call, placement.workers(), check_count)
+    placement.lost_forks.explain(values)
     check_results(f, values)
     if cache:  # its keys hold the function and the items in reference cycles
         gc.collect()
