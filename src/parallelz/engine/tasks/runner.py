@@ -278,7 +278,7 @@ class Runner:
         if self.is_to_interrupt(task):
             raise KeyboardInterrupt
 
-    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901, PLR0912, PLR0915
+    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901, PLR0912
         """Call the function of a task, whose arguments may be `loaded`; return its value."""
         if task.function is None:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
@@ -287,22 +287,7 @@ class Runner:
             observer.leave()
         if task.session_id != self._client_id:
             self._serve(task.session_id)
-        since_s = time.perf_counter()
-        function = task.function.resolve(setups)  # first, because modules may come with it
-        kind, args, kwargs = loaded or load_call(task, task.function)
-        if is_joint := kind == JOINT:
-            # `resolve` has replaced the global values that came with a call loaded earlier.
-            joint: Any = load_call(task, task.function)[1] if loaded else args
-            kind, args, kwargs, function = joint
-            task.function.adopt_globals()
-            self.is_disturbed = True  # the next task needs the usual global values again
-        wants_writable = task.function.is_for_loop or writable_arrays.is_for_all_calls
-        if (kwargs and kwargs.pop(WRITABLE, False)) or wants_writable:
-            function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
-        if task.function.rows is not None:
-            args = task.function.rows.arguments(kind, args)
-        if task.function.is_for_loop:
-            note_copy(task.function, since_s)
+        function, (kind, args, kwargs) = self._load(task, task.function, loaded)
         if kind == ACTOR:
             function, kind, args = actors.prepare(task, function, args)
         is_seeded = kind & SEEDED != 0
@@ -350,6 +335,28 @@ class Runner:
             # A seeded call ends with the index of its stream.
             self.failed_arguments = args[:-1] if is_seeded else args
             raise
+
+    def _load(
+        self, task: QueuedTask, defined: DefinedFunction, loaded: Call | None
+    ) -> tuple[Callable[..., object], Call]:
+        """Return the function of a task and its call, with the copies that the task gets."""
+        since_s = time.perf_counter()
+        function = defined.resolve(setups)  # first, because modules may come with it
+        kind, args, kwargs = loaded or load_call(task, defined)
+        if is_joint := kind == JOINT:
+            # `resolve` has replaced the global values that came with a call loaded earlier.
+            joint: Any = load_call(task, defined)[1] if loaded else args
+            kind, args, kwargs, function = joint
+            defined.adopt_globals()
+            self.is_disturbed = True  # the next task needs the usual global values again
+        wants_writable = defined.is_for_loop or writable_arrays.is_for_all_calls
+        if (kwargs and kwargs.pop(WRITABLE, False)) or wants_writable:
+            function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
+        if defined.rows is not None:
+            args = defined.rows.arguments(kind, args)
+        if defined.is_for_loop:
+            note_copy(defined, since_s)
+        return function, (kind, args, kwargs)
 
     def _awaited(self, value: object) -> object:
         """Return the result of a coroutine, and any other value as it is."""
