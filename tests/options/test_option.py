@@ -36,6 +36,7 @@ GIVEN = {
     "controller_ip": "*",
     "controller_location": "login1",
     "preload": "h5py",
+    "memory_limit": "7GB",
 }
 """What a user may write for options that are no numbers."""
 

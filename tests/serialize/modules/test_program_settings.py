@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import decimal
 import importlib
+import locale
 import multiprocessing
 import subprocess
 import sys
@@ -157,3 +158,14 @@ def test_the_style_of_matplotlib_is_shared_without_its_backend() -> None:
     assert len(matplotlib.rcParams["axes.prop_cycle"]) == 3
     engine.use({})
     assert settings.current().get("matplotlib", {}) == before
+
+
+def test_an_engine_without_the_locale_warns(monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    monkeypatch.setattr("parallelz.serialize.modules.program_settings.warners", [said.append])
+    settings = EngineSettings()
+    settings.use({"locale": {"LC_TIME": "no such locale"}})
+    assert locale.setlocale(locale.LC_TIME) == "C"
+    assert "locale" not in ProgramSettings().current()  # so cache keys stay as they were
+    settings.use({})
+    assert ["no such locale" in text for text in said] == [True]

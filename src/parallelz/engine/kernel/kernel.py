@@ -360,10 +360,9 @@ def _complete(code: str, cursor_pos: int) -> Reply:
 def _inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -> Reply:
     """Return the documentation of the name at the cursor."""
     name = token_at_cursor(code, cursor_pos)
+    options = {"omit_sections": omitted} if omitted else {}  # IPython 7 lacks the keyword
     try:
-        data = current_shell().object_inspect_mime(
-            name, detail_level=detail, omit_sections=omitted
-        )
+        data = current_shell().object_inspect_mime(name, detail_level=detail, **options)
     except KeyError:
         data = {}
     return {"status": "ok", "found": bool(data), "data": data, "metadata": {}}

@@ -52,6 +52,6 @@ def _set_state(array: Array, state: tuple[object, Attributes, Attributes]) -> No
     of_numpy, attributes, slots = state
     array.__setstate__(of_numpy)
     if attributes:
-        vars(array).update(attributes)
+        array.__dict__.update(attributes)
     for name, value in slots.items():
         object.__setattr__(array, name, value)
