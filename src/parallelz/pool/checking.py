@@ -156,7 +156,7 @@ def _may_harm_program(value: object) -> bool:
 
 
 def _is_read_only_array(value: Any) -> bool:  # noqa: ANN401 - any object
-    return isinstance(value, array_type() or ()) and not value.flags.writeable
+    return array_type() in type(value).__mro__ and not value.flags.writeable
 
 
 @contextmanager

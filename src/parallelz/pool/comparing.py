@@ -152,8 +152,9 @@ def _parts_of_object(value: Value) -> dict[str, Value]:
         return {}
     if isinstance(reduced, str):
         return {}
-    _, arguments, state, items, *_ = (*reduced, None, None)
-    is_simple = type(value).__eq__ is not object.__eq__ and not hasattr(value, "__array__")
+    arguments, state, items = [*reduced, None, None][1:4]
+    kind: Value = type(value)
+    is_simple = kind.__eq__ is not object.__eq__ and not hasattr(value, "__array__")
     if (state is None and items is None and is_simple) or _is_numpy_number(value):
         return {}  # such as a date, a path or a set
     state = {} if state is None else state
