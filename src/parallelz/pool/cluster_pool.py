@@ -52,7 +52,7 @@ class Pool(ViewPool):
         Replace a worker after this many tasks, where a chunk is one task. None: never.
     context
         With ``"spawn"`` or ``"forkserver"``, or such a context of `multiprocessing`, workers
-        are no forks of the program.
+        are not forks of the program.
     cluster_options
         Arguments for `Cluster`, such as ``{"engines": "slurm"}``. With ``profile`` or
         ``profile_dir``, the pool reads the configuration there, and leaves its logs there.

@@ -34,7 +34,7 @@ class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
     max_workers
         How many workers to start. None: one per core, or what the launcher suggests.
     mp_context
-        With that of ``spawn`` or ``forkserver``, workers are no forks of the program.
+        With that of ``spawn`` or ``forkserver``, workers are not forks of the program.
     initializer, initargs
         Each worker calls ``initializer(*initargs)`` first. An error there is raised here.
     max_tasks_per_child

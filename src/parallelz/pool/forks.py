@@ -105,7 +105,7 @@ def may_fork(
 
 
 def share_streams(cluster: Cluster) -> None:
-    """Let workers that are no forks write to the program's streams, too, if they can.
+    """Let workers that are not forks write to the program's streams, too, if they can.
 
     Otherwise their output is captured, which limits its length. A history needs that.
     """
@@ -127,7 +127,7 @@ def _is_beside_program(config: ClusterConfig) -> bool:
 @cache
 def _warn_once(why: str) -> None:
     warn_user(
-        f"the workers of this pool are no forks of the program, because {why}. They lack its"
+        f"the workers of this pool are not forks of the program, because {why}. They lack its"
         " open files and locks, and what it has changed in modules. To accept this, pass"
         ' context="spawn", or that as the mp_context of an executor',
         CorrectnessWarning,

@@ -186,7 +186,7 @@ def map(
         or in the object of a method. False says that tasks only read these. Each worker then
         keeps one copy, and forks need none.
     context
-        ``"spawn"``: workers are no forks. ``"fork"``: forks share the program's connections.
+        ``"spawn"``: workers are not forks. ``"fork"``: forks share the program's connections.
     cluster_options
         Arguments for `Cluster`, such as ``{"engines": "slurm"}``. None: those in the variable
         ``PARALLELZ_MAP_OPTIONS``, as JSON, whose ``n`` replaces that of the map.

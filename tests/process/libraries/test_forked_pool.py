@@ -127,8 +127,8 @@ print(may_fork(), may_fork(multiprocessing.get_context("fork")))
 def test_only_a_script_that_has_not_chosen_it_is_told_why_nothing_is_forked(tmp_path):
     out, err, _ = run(tmp_path, CHOICES)
     assert out.split() == b"True True False False False False True".split()
-    assert err.count(b"are no forks of the program, because a history") == 1
-    assert err.count(b"are no forks") == 1
+    assert err.count(b"are not forks of the program, because a history") == 1
+    assert err.count(b"are not forks") == 1
 
 
 OPENMP = """

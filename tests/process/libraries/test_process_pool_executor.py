@@ -18,7 +18,7 @@ from parallelz import EngineError, ProcessPoolExecutor
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.filterwarnings("ignore:the workers of this pool are no forks"),
+    pytest.mark.filterwarnings("ignore:the workers of this pool are not forks"),
 ]
 
 TIMEOUT_S = 60
@@ -87,7 +87,7 @@ def test_a_script_waits_for_its_tasks_and_callbacks_when_it_exits(tmp_path):
     script = tmp_path / "script.py"
     script.write_text("""
 import os, time, warnings, parallelz
-warnings.filterwarnings("ignore", "the workers of this pool are no forks")
+warnings.filterwarnings("ignore", "the workers of this pool are not forks")
 executor = parallelz.ProcessPoolExecutor(1)
 future = executor.submit(lambda: time.sleep(0.3) or "done")
 future.add_done_callback(lambda future: print(future.result()))

@@ -1,4 +1,4 @@
-"""Workers that are no forks, as on macOS and Windows, write to the streams of the program."""
+"""Workers that are not forks, as on macOS and Windows, write to the streams of the program."""
 
 from __future__ import annotations
 

@@ -437,7 +437,7 @@ _heritages: weakref.WeakValueDictionary[str, Heritage] = weakref.WeakValueDictio
 
 @contextlib.contextmanager
 def comparing(comparison: Comparison | None) -> Iterator[None]:
-    """Pickle for these forks in the block; None: for engines that are no forks."""
+    """Pickle for these forks in the block; None: for engines that are not forks."""
     token = current.set(comparison)
     try:
         yield

@@ -152,7 +152,7 @@ class Definitions:
     versions
         Compares the packages that the functions use with those of the engines.
     heritage
-        What the engines have inherited. None: they are no forks of this program.
+        What the engines have inherited. None: they are not forks of this program.
     kept
         The definitions that the controller has, as they were sent. Each is in a tuple, which
         all its submissions share, because there may be millions.
