@@ -52,6 +52,7 @@ class Archives:
             with contextlib.suppress(AttributeError, OSError, ValueError):  # it has no file
                 if stream.writable() and (file := by_fd.get(stream.fileno())):
                     self._outputs.append(_Output(stream, stream.tell(), file, files[file]))
+                    files[file][0].flush()  # `tell` may have passed data on
         self._is_closed = shared_numbers(len(self._outputs))
         self._followed: set[int] = set()
         self._held: dict[int, io.BytesIO] = {}  # by the index of the output
