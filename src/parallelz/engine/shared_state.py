@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
+import os
+import signal
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from types import FrameType
@@ -19,12 +22,14 @@ from parallelz.ids import TaskId
 from parallelz.protocol.actor_calls import CLOSE
 from parallelz.protocol.messages import Message
 from parallelz.serialize.payload import ACTOR
+from parallelz.system.machine.cores import job_name
 from parallelz.transport.sockets import Waker
 from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
 TERMINATED = "stopped by SIGTERM, as when its cluster or batch job ends"
+JOB_END_S = 1.0  # for the SIGTERM of a batch system to reach all processes of a job
 EXIT_BROKEN = 76
 EXIT_REFUSED = 77  # a status that tasks are unlikely to exit with
 
@@ -59,6 +64,8 @@ class SharedState:
         self.main_is_done = threading.Event()
         self.stop_reason = ""
         self.exit_code = 0
+        if job_name(os.environ):
+            self.runner.monitor.after_sigterm = self._withhold_if_job_ends
 
     def call_between(self, function: Callable[[], object]) -> None:
         """Have the main thread call a function between two tasks."""
@@ -94,9 +101,23 @@ class SharedState:
 
     def on_terminate(self, number: int, frame: FrameType | None) -> None:
         """Stop at SIGTERM, unless a task is running that may have sent it to its children."""
+        self.runner.monitor.note_sigterm()
         is_asked = self.parent_fd is None or self.started.phase is Phase.LEAVING
         if is_asked or self.runner.running is None:
             self.stop(TERMINATED)
+
+    def _withhold_if_job_ends(self) -> None:
+        """Never return if the job is ending, so that the running task is lost with it.
+
+        A batch system may signal a task's programs before the supervisor. The task would take
+        their exit for an error of its own, or their partial output for a result.
+        """
+        if signal.getsignal(signal.SIGTERM) != self.on_terminate:
+            return  # the task is in charge
+        end_s = time.monotonic() + JOB_END_S
+        while self.stop_reason == TERMINATED or time.monotonic() < end_s:
+            time.sleep(JOB_END_S / 20)  # until the I/O thread ends the process
+            self.stop_if_asked()
 
     def stop_if_asked(self) -> None:
         """Obey the supervisor's SIGTERM even if a task has replaced the handler."""

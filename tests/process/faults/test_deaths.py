@@ -180,6 +180,24 @@ def test_a_task_may_end_its_own_group_of_processes(rc: Client) -> None:
     assert rc[1, 2].apply_sync(os.getpid) == pids[1:]
 
 
+@pytest.mark.posix(reason="it sends SIGTERM")
+def test_a_program_that_ends_with_its_job_gives_no_result(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def solve() -> int:
+        from parallelz.engine import shared_state
+
+        shared_state.JOB_END_S = 30.0
+        status = subprocess.call(["sh", "-c", "kill $$"])  # the batch system reaches it first
+        os.kill(os.getppid(), signal.SIGTERM)
+        return status
+
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    cluster = Cluster(n=1, profile_dir=tmp_path, store="none")
+    with cluster as rc, pytest.raises(parallelz.EngineError, match="preempted"):
+        rc.load_balanced_view().apply_sync(solve)
+
+
 def test_cluster_leaves_no_process(tmp_path: Path) -> None:
     with Cluster(n=2, profile_dir=tmp_path, store="none") as rc:
         pids = rc[:].apply_sync(os.getpid)

@@ -65,6 +65,8 @@ class TaskMonitor:
         Where tasks start. The running one may be elsewhere for a while.
     on_work
         Called when a task cannot wait for its end. It must bring about a `tick`.
+    after_sigterm
+        Called at the end of a task whose programs may have got SIGTERM from outside.
     """
 
     def __init__(
@@ -73,6 +75,8 @@ class TaskMonitor:
         self._after_task = after_task
         self._running = running
         self.on_work: Callable[[], object] = lambda: None
+        self.after_sigterm: Callable[[], object] = lambda: None
+        self._has_seen_sigterm = False
         self.is_resting = False
         self._period_s = 0.0  # see `begin`
         self._has_programs = False  # any task so far has had one
@@ -100,7 +104,7 @@ class TaskMonitor:
         after_step.append(self.adopt)
         self._killed.install()
         kind: Any = subprocess.Popen
-        kill = kind.kill
+        kill, send_signal = kind.kill, kind.send_signal
 
         def attend(program: object) -> None:
             self.attend()
@@ -116,8 +120,25 @@ class TaskMonitor:
                     process.communicate(timeout=self._kill_s - clock())  # a pipe may fill up
             kill(process)
 
+        @functools.wraps(send_signal)
+        def noted(process: subprocess.Popen[Any], sig: int) -> None:
+            vars(process)["_is_signalled"] = True
+            send_signal(process, sig)
+
         internals.call_before_programs(attend)
-        kind.kill = patient
+        internals.call_after_programs(self._check_status)
+        kind.kill, kind.send_signal = patient, noted
+
+    def _check_status(self, program: subprocess.Popen[Any]) -> None:
+        is_terminated = program.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
+        if is_terminated and "_is_signalled" not in vars(program):
+            self.note_sigterm()
+
+    def note_sigterm(self) -> None:
+        """Record that the engine or a program has got SIGTERM; called from any thread."""
+        if self._has_programs and self._running() is not None:
+            self._has_seen_sigterm = True
+            self.attend()
 
     # -- the main thread -------------------------------------------------------------------
 
@@ -198,6 +219,9 @@ class TaskMonitor:
             self._look(is_quiet=is_quiet)
 
     def _look(self, *, is_quiet: bool) -> None:
+        if self._has_seen_sigterm and self._stopped is None:
+            self.after_sigterm()
+        self._has_seen_sigterm = False
         with self._lock:
             self._may_glance = True
             if self._killed.has_any and self._stopped is None:
