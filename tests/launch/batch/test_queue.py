@@ -20,7 +20,7 @@ from parallelz.launch.batch.engines import BatchEngines
 from parallelz.launch.batch.htcondor import HTCondorEngines
 from parallelz.launch.batch.pbs import PBS, PBSEngines
 from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue, QueueError
-from parallelz.launch.batch.slurm import Slurm
+from parallelz.launch.batch.slurm import Slurm, SlurmEngines
 from parallelz.launch.batch.system import Job
 from parallelz.launch.launcher import LaunchContext
 
@@ -211,6 +211,19 @@ def test_a_system_that_takes_long_to_cancel_is_asked_less_and_less(
         engines.stop(grace_s=0.0)
     assert 1 <= len(asked.read_text()) <= 9  # periods add up to 3 s in 7 steps from 0.02 s
     end(programs, engines)
+
+
+def test_a_cancelled_job_on_a_dead_node_does_not_fail_the_stop(
+    programs: Programs, engines: BatchEngines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.launch.batch.engines.COMPLETING_S", 0.0)
+    listed = SlurmEngines.system.states("1.s|COMPLETING|None|main\n2.s|COMPLETING|None|main")
+    monkeypatch.setattr(engines.queue, "watch", lambda _: None)
+    engines.start()
+    for job_id, job in listed.items():
+        engines.take(job_id, job)
+    engines.stop(grace_s=0.0)
+    assert engines.state == "after"
 
 
 def test_a_job_that_is_not_listed_for_a_moment_has_not_ended(

@@ -54,6 +54,7 @@ from parallelz.system.processes.process_signals import SIGKILL
 logger = logging.getLogger(__name__)
 
 CANCEL_TIMEOUT_S = 120.0  # for a system to end the cancelled jobs
+COMPLETING_S = 40.0  # Slurm kills after 30 s by default
 REFUSAL_WAIT_S = 5.0  # to learn that jobs which cannot be cancelled have ended already
 EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing useful
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
@@ -305,7 +306,17 @@ class BatchJobs(Launcher):
             If the system does not end them in time.
         """
         self.terminate()
-        if not self.wait(max(grace_s, CANCEL_TIMEOUT_S)):
+        first_s = max(grace_s, min(COMPLETING_S, CANCEL_TIMEOUT_S))
+        if self.wait(first_s):
+            return
+        # Slurm lists a cancelled job until its node answers, which a dead one never does.
+        for job_id, job in self._jobs.copy().items():
+            if job.state == "running" and job.why.startswith("COMPLETING"):
+                logger.warning(
+                    "! job %s is cancelled, but its node has not confirmed that", job_id
+                )
+                self.take(job_id, job._replace(state="ended"))
+        if not self.wait(max(CANCEL_TIMEOUT_S - first_s, 0.0)):
             raise ClusterError(
                 f"{self.system.name} has not ended jobs {' '.join(self.open_jobs)} within"
                 f" {CANCEL_TIMEOUT_S:g} s: {self.queue.last_error or 'still listed'}"
