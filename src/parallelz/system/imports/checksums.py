@@ -11,7 +11,16 @@ from typing import Any
 
 from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
 
-_UNREAD_PACKAGES = ("random", "numpy.random", "multiprocessing", "parallelz", "jax", "cupy")
+_UNREAD_PACKAGES = (
+    "random",
+    "numpy.random",
+    "concurrent",
+    "threading",
+    "multiprocessing",
+    "parallelz",
+    "jax",
+    "cupy",
+)
 """Their objects belong to one process or device."""
 
 _PIECE_LENGTH = 2**16
@@ -52,6 +61,8 @@ class _Reader(pickle.Pickler):
             return id, (id(getattr(obj, "__code__", obj) if kind is FunctionType else obj),)
         if str(kind.__module__).startswith(_UNREAD_PACKAGES) or hasattr(kind, "__next__"):
             return id, ()
+        if any("__class__" in vars(base) for base in kind.__mro__[:-1]):
+            return id, ()  # a lazy proxy, which pickling would evaluate too early
         try:
             if issubclass(kind, self._tensor):
                 return id, (obj.detach().numpy(),)

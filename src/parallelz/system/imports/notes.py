@@ -24,7 +24,9 @@ Path = tuple["Any", ...]
 """The name of a module, and the places that lead from there to an object."""
 
 ITEMS_MAX = 1000  # a longer container gets a checksum
-QUICK_BYTES_MAX = 64 * 1024  # larger checksums are not computed again for each import
+NODES_MAX = 2000  # of one module; deeper data gets checksums
+QUICK_BYTES_MAX, QUICK_COUNT_MAX = 64 * 1024, 20
+"""Before each import, only so many small checksums of a module are computed again."""
 
 _CONSTANT_PACKAGES = frozenset(
     ["__future__", "datetime", "decimal", "enum", "logging", "pathlib", "re", "typing"]
@@ -121,6 +123,8 @@ class Note:
     ----------
     before
         The changes of other modules when its import began. None: that was before parallelz's.
+    functions, holders, opaque
+        Its functions, the other nodes that are compared place by place, and the rest.
     set_by_imports
         What the imports of other modules have put into its places, as into a registry.
     """
@@ -138,15 +142,17 @@ class Note:
         for path, value in waiting:  # it grows meanwhile
             if value is module or (id(value) not in nodes and _belongs_to_user(path, value)):
                 node = nodes[id(value)] = Node(self, path, value)
-                self._add(node)
+                self._add(node, is_full=len(waiting) > NODES_MAX and len(path) > 2)
                 waiting += (each for each in _children_of(node) if each[1] is not module)
+        small = [k for k in self.opaque if k.checksum and k.checksum.nbytes <= QUICK_BYTES_MAX]
+        self.small = small[:QUICK_COUNT_MAX]
         self._lengths = [*map(len, self._views)]
         self._viewed = [*chain.from_iterable(self._views)]
 
     def __reduce__(self) -> tuple[object, ...]:
         return (bool, ())  # a module that goes by value has no note
 
-    def _add(self, node: Node) -> None:
+    def _add(self, node: Node, *, is_full: bool) -> None:
         value, kind = node.value, type(node.value)
         if kind is FunctionType and value.__globals__.get("__name__") in own_names:
             node.tables = places.tables_of(value)
@@ -157,7 +163,11 @@ class Note:
         elif kind.__module__ not in own_names and (inner := _wrapped_by(value)):
             node.tables = {ATTRIBUTE: {"__wrapped__": inner}}  # the rest is a library's cache
             self.opaque.append(node)
-        elif _is_long(value) or not places.is_plain(kind, own_names):
+        elif (
+            (is_full and not callable(value))
+            or _is_long(value)
+            or not places.is_plain(kind, own_names)
+        ):
             node.checksum = _checksum_of(value)
             self.opaque.append(node)
         else:
@@ -201,8 +211,7 @@ def altered_ids(notes: Collection[Note], *, is_quick: bool = False) -> set[int]:
     found = {
         id(node.value)
         for note in notes
-        for node in note.opaque
-        if node.checksum and not (is_quick and node.checksum.nbytes > QUICK_BYTES_MAX)
+        for node in (note.small if is_quick else note.opaque)
         if node.is_altered()
     }
     found.update(id(k) for note in notes for k in note.dicts if dict.__len__(k) > ITEMS_MAX)

@@ -218,6 +218,7 @@ class ModuleChanges:
                 for each in Code(self._others[name]).writers_of(change)
                 if is_blank(change.old) and _reads(each, name)
             ]
+        found = [each for each in found if each.__name__ != "__init_subclass__"]
         kind = type(change.value)
         is_settings = issubclass(kind, dict) or kind.__module__ in (*self._notes, "types")
         is_lazy_settings = found and is_settings and change.old is None
