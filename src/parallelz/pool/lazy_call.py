@@ -30,7 +30,7 @@ from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
-from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
 from parallelz.errors import ParallelzError
 from parallelz.pitfalls.linter import check_results
 from parallelz.pool.map_call import MapCall, RareOptions
@@ -177,6 +177,8 @@ def imap(
     *sequences
         They may be endless. They are read while you take results, a few tasks per worker ahead.
         Behind a slow item, the other workers go on until 64 MiB of items and results wait.
+    copy
+        False also captures the items of lists, tuples and arrays at this call.
     ordered
         False: yield results as they finish, so that a slow item does not hold up the others.
     """
@@ -254,6 +256,16 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
                     last.append(with_writable_arrays(value))
                 else:
                     yield from _hand_over(with_writable_arrays(value), workers)
+            if (
+                not call.copy
+                and are_in_memory(call.sequences)
+                and known_count(call.sequences) != count
+            ):
+                warn_user(
+                    "the input of this imap has changed its length, but with copy=False, the"
+                    " tasks have got the items that it had at the call. Pass iter(items)",
+                    CorrectnessWarning,
+                )
             if not has_values:
                 check_results(call.f, [])
     yield from last

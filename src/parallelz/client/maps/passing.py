@@ -35,10 +35,10 @@ from parallelz.serialize.functions.definitions import define, with_rows
 from parallelz.serialize.functions.whole_script import call_with_script
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.map_data.copy_time import CopyTime
-from parallelz.serialize.map_data.rows import RowSource, is_plain_array
+from parallelz.serialize.map_data.copying import Row, is_plain
+from parallelz.serialize.map_data.rows import RowSource
 from parallelz.serialize.map_data.shared_values import (
     COUNT_MIN,
-    Row,
     SharedPickles,
     SharedValue,
     fields_of,
@@ -48,6 +48,7 @@ from parallelz.serialize.map_data.shared_values import (
 )
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Call, dump, members_of_classes
+from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name, copied_generators
 from parallelz.system.memory.gc_pause import collection_paused
 
@@ -229,7 +230,11 @@ class _Plan:
             self._columns, max(len(hosts) + 1, COUNT_MIN)
         ).values()
         if self._heritage and not self._fixed.ids:  # forks copy these without any pickle
-            values = [k for k in values if not is_plain_array(k) or k.nbytes > VALUE_BYTES_MAX]
+            values = [
+                k
+                for k in values
+                if type(k) is not array_type() or not is_plain(k) or k.nbytes > VALUE_BYTES_MAX
+            ]
         shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
         with comparing(self._definitions.comparison()):
             for value in values:

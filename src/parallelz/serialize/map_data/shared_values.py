@@ -7,15 +7,17 @@ import pickle
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from itertools import chain, islice
+from functools import cached_property
+from itertools import chain
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
-from parallelz.protocol.buffers import for_many_readers, view_of
+from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, view_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
+from parallelz.serialize.map_data.copying import Row, is_plain, plain_copy
 from parallelz.serialize.mutable_members import (
     Members,
     by_id,
@@ -24,9 +26,6 @@ from parallelz.serialize.mutable_members import (
     of_classes,
 )
 from parallelz.serialize.payload import PLAIN, Payload
-from parallelz.serialize.reducers.arrays import array_type
-
-Row = tuple[object, ...]
 
 COUNT_MIN = 3
 """How often a shared value occurs. In ``zip(frames, frames[1:])``, everything occurs twice."""
@@ -48,7 +47,7 @@ def objects_in(columns: Iterable[Any]) -> list[object]:
         each
         for each in columns
         if type(each) in (list, tuple)
-        or (type(each) is array_type() and each.dtype == object and each.ndim == 1)
+        or (getattr(each, "ndim", 0) == 1 and each.dtype == object)
     )
     return [*chain.from_iterable(lists)]
 
@@ -99,7 +98,7 @@ def replaced(row: Row, replace: Callable[[object], object], records: dict[int, o
         if type(value) is dict:
             made = dict(zip(value, new, strict=True))
         elif type(value) is not list:
-            made = tuple.__new__(type(value), new)
+            made = tuple.__new__(value.__class__, new)
         return records.setdefault(id(value), made)
 
     return (*map(argument, row),)
@@ -110,6 +109,14 @@ def with_placeholders(
 ) -> list[Row]:
     """Return rows in which the objects with these ids are replaced; see `replaced`."""
     return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
+
+
+class _Entry(NamedTuple):
+    """The pickle of a shared value, and the place of its buffers among all."""
+
+    data: bytes
+    buffers: slice
+    is_small_and_plain: bool
 
 
 class SharedPickles:
@@ -131,7 +138,8 @@ class SharedPickles:
         self.members: list[Members] = []
         self.classes: Classes = {}
         self.nbytes = 0
-        self._pickles: list[Payload] = []
+        self._index: list[_Entry] = []
+        self._buffers: list[Buffer] = []
 
     def add(self, value: object, bytes_min: int) -> None:
         """Pickle a value, and keep the pickle if it has at least this size."""
@@ -142,29 +150,41 @@ class SharedPickles:
             self.placeholders[id(value)] = SharedValue(len(self.values))
             self.values.append(value)
             self.members.append(members_in(memo))
-            self._pickles.append(pickled)
+            place = slice(len(self._buffers), len(self._buffers) + len(pickled.buffers))
+            is_small = pickled.nbytes <= VALUE_BYTES_MAX
+            self._index.append(_Entry(pickled.data, place, is_small and is_plain(value)))
+            self._buffers += pickled.buffers
             self.nbytes += pickled.nbytes
 
     def joined(self) -> Payload:
         """Return all pickles as one payload, for `SharedLoader`."""
-        index = pickle.dumps([(data, len(buffers)) for data, buffers in self._pickles], 5)
-        return Payload(b"", [index, *(k for each in self._pickles for k in each.buffers)])
+        return Payload(b"", [pickle.dumps(self._index, 5), *self._buffers])
 
 
 class SharedLoader:
     """Makes copies of the shared values, on an engine."""
 
     def __init__(self, joined: Payload) -> None:
-        buffers = iter(for_many_readers(joined.buffers[1:]))
-        self._pickles = [
-            Payload(data, [*islice(buffers, count)])
-            for data, count in pickle.loads(view_of(joined.buffers[0]))
-        ]
+        self._index: list[_Entry] = pickle.loads(view_of(joined.buffers[0]))
+        self._buffers = for_many_readers(joined.buffers[1:])
+        self._originals: dict[int, object] = {}
+
+    @cached_property
+    def _views(self) -> list[memoryview]:
+        return own_views_of(self._buffers, are_ours=False)
+
+    def original(self, number: int) -> object:
+        """Return the same copy each time. Its arrays need memory only where written."""
+        if number not in self._originals:
+            data, buffers, _ = self._index[number]
+            call: Any = payload.load(data, self._views[buffers], are_ours=True)
+            self._originals[number] = call[1][0].value
+        return self._originals[number]
 
     def copy(self, number: int) -> object:
         """Return a new copy. Large arrays are copied only where they are written."""
-        data, buffers = pickled = self._pickles[number]
-        if pickled.nbytes <= VALUE_BYTES_MAX:  # copying is quicker than mapping
-            buffers = [*map(view_of, buffers)]
-        call: Any = payload.load(data, buffers)
+        data, buffers, is_small_and_plain = self._index[number]
+        if is_small_and_plain:
+            return plain_copy(self.original(number))
+        call: Any = payload.load(data, self._buffers[buffers])
         return call[1][0].value

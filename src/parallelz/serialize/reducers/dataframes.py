@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type, is_numeric
+from parallelz.serialize.reducers.shared import shared_owner
 
 Pandas = Any
 """An object of pandas, which may not be installed."""
@@ -34,6 +35,34 @@ def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
 def reduce_table(data: Pandas) -> object:
     """Return, for pickle, how to create an equal DataFrame or Series."""
     return _simplest(data) or data.__reduce_ex__(5)
+
+
+def is_plain_table(data: Pandas) -> bool:
+    """Return whether this is a DataFrame or Series that holds only numbers, times and texts."""
+    pandas: Any = sys.modules.get("pandas")
+    if type(data) not in (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None)):
+        return False
+    blocks = getattr(getattr(data, "_mgr", None), "blocks", ())
+    parts = (*(each.values for each in blocks), *data.axes)
+    return bool(blocks) and not data.attrs and all(_is_plain_part(pandas, k) for k in parts)
+
+
+def _is_plain_part(pandas: Pandas, part: Pandas) -> bool:
+    # pandas' copy has the order of C, and the order decides how sums are rounded.
+    if type(part) is array_type() and (part.flags.fnc or shared_owner(part) is not None):
+        return False
+    if part.dtype.kind in "biufcmM" or type(part.dtype) is pandas.StringDtype:
+        return True
+    return bool(pandas.api.types.infer_dtype(part) == "string")
+
+
+def copy_of_table(data: Pandas) -> Pandas:
+    """Return a copy of a plain table that does not even share its labels."""
+    made = data.copy()
+    made.index = data.index.copy(deep=True)
+    if data.ndim == 2:
+        made.columns = data.columns.copy(deep=True)
+    return made
 
 
 def _simplest(data: Pandas) -> tuple[object, tuple[Array, object, object]] | None:

@@ -18,19 +18,28 @@ Tensor = Any
 """A tensor. The type is not named, because torch may not be installed."""
 
 
-def reduce_shared_tensor(tensor: Tensor) -> object:
-    """Return how to attach to a tensor in shared memory (see `shared`), or to copy another."""
+def is_shared_tensor(tensor: Tensor) -> bool:
+    """Return whether processes write to the memory of a tensor together."""
     is_plain = tensor.is_cpu and tensor.layout is sys.modules["torch"].strided
     is_lazy = tensor.is_conj() or tensor.is_neg() or tensor.is_quantized or tensor.is_nested
-    if is_on_engine() or not is_plain or is_lazy or not tensor.is_shared():
-        return reduce_tensor(tensor)
-    storage = tensor.untyped_storage()
+    if not is_plain or is_lazy or not tensor.is_shared():
+        return False
+    fd = _descriptor_of(tensor)
+    return fd is None or fd >= 0  # otherwise it is a file that `torch.load` has mapped
+
+
+def _descriptor_of(tensor: Tensor) -> int | None:
     try:
-        fd = storage._get_shared_fd()
+        return int(tensor.untyped_storage()._get_shared_fd())
     except RuntimeError:  # the sharing strategy is not "file_descriptor"
-        fd = None
-    if fd is not None and fd < 0:  # a file that `torch.load` has mapped
+        return None
+
+
+def reduce_shared_tensor(tensor: Tensor) -> object:
+    """Return how to attach to a tensor in shared memory (see `shared`), or to copy another."""
+    if is_on_engine() or not is_shared_tensor(tensor):
         return reduce_tensor(tensor)
+    storage, fd = tensor.untyped_storage(), _descriptor_of(tensor)
     layout = (tensor.storage_offset(), tuple(tensor.shape), tensor.stride())
     may_copy = fd is None or heirs.get() is None  # forks can always attach
     memory = None if fd is None else Descriptor(storage, fd, is_optional=may_copy)

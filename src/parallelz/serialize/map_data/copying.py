@@ -1,0 +1,74 @@
+"""Copies rows within a worker, so that they are as if the program had sent them."""
+
+from __future__ import annotations
+
+import io
+import pickle
+from itertools import chain
+from typing import Any, cast
+
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.pickler import DataPickler, loaded_with
+from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.dataframes import copy_of_table, is_plain_table
+from parallelz.serialize.reducers.shared import is_handle, shared_owner
+from parallelz.serialize.reducers.table import imported_class, serializers
+from parallelz.serialize.reducers.tensors import is_shared_tensor
+from parallelz.serialize.writable_arrays import writable_arguments
+from parallelz.system.signals.signal_errors import has_dumped
+
+Row = tuple[object, ...]
+
+
+def is_plain(value: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether this is an array or a table that its library copies as pickle would."""
+    if serializers:
+        return False
+    if type(value) is array_type():
+        return not value.dtype.hasobject and shared_owner(value) is None
+    return is_plain_table(value)
+
+
+def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
+    """Return a copy of a plain value, several times as quickly as pickle."""
+    return value.copy("A") if type(value) is array_type() else copy_of_table(value)
+
+
+def copied(rows: list[Row]) -> list[Row]:
+    """Return one copy of these rows, with the same references between their objects."""
+    objects = {id(each): each for each in chain(*rows) if type(each) not in SIMPLE_TYPES}
+    if all(map(is_plain, objects.values())):
+        copies = {key: plain_copy(each) for key, each in objects.items()}
+        return [(*[copies.get(id(each), each) for each in row],) for row in rows]
+    file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
+    pickler = _WithinProcess(file, buffers.append, leaves_clients=False)
+    if not has_dumped(pickler, rows):  # `dump` tries dill, or says which part is at fault
+        calls = (cast("Any", payload.load(*payload.dump((PLAIN, row, {})))) for row in rows)
+        return [writable_arguments(call[1]) for call in calls]
+    own = [memoryview(bytearray(each.raw())) for each in buffers]
+    made: list[Row] = loaded_with(
+        pickler.outside, lambda: pickle.loads(file.getvalue(), buffers=own)
+    )
+    return made
+
+
+class _WithinProcess(DataPickler):
+    """Also leaves out plain values, all classes, and what tasks share with the program."""
+
+    def reducer_override(self, obj: object) -> object:
+        if type(obj) in self._ordinary:
+            return NotImplemented
+        if is_plain(obj):
+            return self.put_outside(plain_copy(obj))
+        if type(obj) is type or _is_shared(obj):
+            return self.put_outside(obj)
+        return super().reducer_override(obj)
+
+
+def _is_shared(obj: Any) -> bool:  # noqa: ANN401 - any object
+    if type(obj) is array_type():
+        return shared_owner(obj) is not None
+    if type(obj) is imported_class("torch", "Tensor"):
+        return is_shared_tensor(obj)
+    return is_handle(obj)

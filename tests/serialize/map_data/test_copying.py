@@ -1,0 +1,38 @@
+"""A worker's copy of a row is as separate from the original as a pickled one."""
+
+import pickle
+
+import numpy as np
+import pytest
+
+from parallelz.serialize.map_data.copying import copied
+
+pd = pytest.importorskip("pandas")
+
+DAYS = pd.date_range("2020-01-01", periods=2, tz="UTC")
+TABLES = {
+    "mixed": pd.DataFrame({"a": [1.0, 2.0], "b": ["x", None], "c": DAYS}, DAYS),
+    "objects": pd.DataFrame({"a": [1.0, 2.0], "b": pd.Series(["x", "y"], dtype=object)}),
+    "categories": pd.DataFrame({"a": [1.0, 2.0], "b": pd.Categorical(["x", "y"])}),
+    "rows": pd.DataFrame(np.ones((2, 3)), copy=False),
+    "levels": pd.DataFrame({"a": [1.0, 2.0]}, [[1, 2], ["x", "y"]]),
+}
+
+
+@pytest.mark.parametrize("name", TABLES)
+def test_a_table_is_equal_and_separate(name):
+    table = TABLES[name]
+    expected = pickle.loads(pickle.dumps(table, 5))
+    [(alone,)], [(first, [second])] = copied([(table,)]), copied([(table, [table])])
+    assert first is second
+    for made in (alone, first):
+        pd.testing.assert_frame_equal(made, expected)
+        assert made.to_numpy().strides == expected.to_numpy().strides
+        made.iloc[0, 0], made.columns.name = 9, "changed"
+    pd.testing.assert_frame_equal(table, expected)
+
+
+def test_the_objects_in_a_table_are_copied_too():
+    cell = [1]
+    [(series, made)] = copied([(pd.Series([cell, "x"]), cell)])
+    assert series[0] is made is not cell
