@@ -624,7 +624,6 @@ EFFECTS = {
         bodies.g = 1.62
         result = each(lambda body: body.fall(), [bodies.Body(), bodies.Body()])
         """,
-        spawn=Warns("there, bodies.g is 9.81"),
     ),
     "memo_and_memmap": Row(
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
 import warnings
 from pathlib import Path
@@ -14,7 +15,12 @@ from parallelz.errors import PACKAGE_DIR
 from parallelz.system.output import footer
 from parallelz.warning_categories import ParallelzWarning
 
-_OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent), contextlib.__file__)
+_OURS = (
+    PACKAGE_DIR,
+    str(Path(cloudpickle.__file__).parent),
+    contextlib.__file__,
+    functools.__file__,
+)
 
 
 def warn_user(text: str, category: type[ParallelzWarning] = ParallelzWarning) -> None:
