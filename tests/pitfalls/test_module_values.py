@@ -57,7 +57,7 @@ def test_each_new_value_that_engines_do_not_see_is_warned_of(
             definitions.of(function)
         texts = [str(each.message) for each in caught]
         assert [
-            "own_config.steps" in text and "there, own_config.steps is as" in text
+            "own_config.steps" in text and "there, own_config.steps is 100" in text
             for text in texts
         ] == ([True] if steps > 100 else [])
 
@@ -78,7 +78,7 @@ def test_modules_that_only_the_function_imports_count_as_well(
     assert warnings_of(main["function"]) == []
     own_config.steps = 5
     (text,) = warnings_of(main["function"])
-    assert "own_config.steps is as" in text
+    assert "own_config.steps is 100" in text
 
 
 def test_what_goes_by_value_is_not_warned_of(function: FunctionType, own_config: Any) -> None:
@@ -97,7 +97,7 @@ def test_what_only_the_program_lets_the_module_set_is_warned_of(own_config: Any)
     own_config.start()
     (text,) = warnings_of(own_config.run)
     assert "own_config.found is as" in text
-    assert "own_config.state is as" in text
+    assert "own_config.state is None" in text
 
 
 def test_what_functions_set_that_run_on_engines_is_not_warned_of(
@@ -152,7 +152,7 @@ def test_what_an_import_sets_through_a_function_is_not_warned_of(
     try:
         settings.load()
         assert settings.run() == (2, 1, 1)
-        assert ["own_settings.scale is as" in text for text in warnings_of(settings.run)] == (
+        assert ["own_settings.scale is 1" in text for text in warnings_of(settings.run)] == (
             [True] if is_warned else []
         )
     finally:
@@ -239,9 +239,9 @@ def warnings_of(function: FunctionType) -> list[str]:
         ("it.options['sizes'].append(3)", "own_options.options is as"),
         ("it.options['dt'] = np.zeros(3)", "own_options.options is as"),
         ("it.names.append('b')", "own_options.names is as"),
-        ("it.Body.gravity = 1.6", "own_options.Body.gravity is as"),
-        ("it.physics.rate = 0.3", "own_options.physics.rate is as"),
-        ("it.space.x = 2", "own_options.space.x is as"),
+        ("it.Body.gravity = 1.6", "own_options.Body.gravity is 9.81"),
+        ("it.physics.rate = 0.3", "own_options.physics.rate is 0.2"),
+        ("it.space.x = 2", "own_options.space.x is 1"),
         ("it.force = lambda x: x", "own_options.force is as"),
     ],
 )

@@ -36,6 +36,7 @@ from parallelz.system.imports.places import ATOMS, ATTRIBUTE
 WATCHED_COUNT_MAX = 50
 """Looking at one variable takes a third of a microsecond."""
 
+SHOWN_BYTES_MAX = 100  # of a value in a warning
 WATCHED_LENGTH_MAX = 100  # of a container whose items each call compares
 
 
@@ -114,7 +115,9 @@ class ModuleVariables:
     def _note_sent(self, function: object, values: list[ModuleValue]) -> None:
         found = [*walk(function), *(each.value for each in values)]
         words = Code(k for k in found if type(k) is FunctionType).by_word.keys() | ["__init__"]
-        kinds = {each if issubclass(type(each), type) else type(each) for each in found}
+        kinds: set[Any] = {
+            each if issubclass(type(each), type) else type(each) for each in found
+        }
         for kind in (k for each in kinds for k in each.__mro__ if is_own(k.__module__)):
             found += (vars(kind)[name] for name in words & vars(kind).keys())
         for each in walk(tuple(found), is_carried=True):
@@ -176,10 +179,16 @@ def _importing(value: ModuleValue) -> list[str]:
     )
 
 
+def _value_there(change: Change) -> str:
+    if inherited.receiver():
+        return "as it was when the pool started"
+    is_variable = change.place[0] == ATTRIBUTE and change.old is not change.value
+    is_short = type(change.old) in ATOMS and sys.getsizeof(change.old) <= SHOWN_BYTES_MAX
+    return repr(change.old) if is_variable and is_short else "as the import sets it"
+
+
 def _warning(function_name: str, changed: list[tuple[ModuleValue, Change]]) -> str:
-    is_forked = bool(inherited.receiver())
-    before = "as it was when the pool started" if is_forked else "as the import sets it"
-    there = ", ".join(dict.fromkeys(f"{change.label} is {before}" for _, change in changed))
+    there = ", ".join(dict.fromkeys(f"{k.label} is {_value_there(k)}" for _, k in changed))
     modules = dict.fromkeys(name for read, _ in changed for name in _importing(read))
     calls = "; ".join(f"cloudpickle.register_pickle_by_value({name})" for name in modules)
     is_imported = any(read.is_imported for read, _ in changed)

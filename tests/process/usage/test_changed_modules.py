@@ -225,7 +225,7 @@ def test_a_sweep_renews_memos_and_leaves_other_calls_alone(run):
         assert set(rc[:].apply_sync(lab.run, 1)) == {(1, 1)}
     """
     (text,) = run(script, lab=PLAIN)
-    assert "there, lab.k is as the import sets it" in text
+    assert "there, lab.k is 1" in text
 
 
 @pytest.mark.parametrize(
@@ -279,6 +279,19 @@ def test_a_map_does_not_find_what_was_cached_without_its_patch(run):
         assert len(rc.history) == count
     """
     assert len(run(script, lab="def force(x): return x\ndef run(x): return force(x)")) == 1
+
+
+def test_results_are_not_cached_if_a_patch_cannot_travel(run):
+    script = """
+        import random
+        lab.force = lambda x, rng=random.Random(1): 5 * x
+        each(lab.run, cache=folder / "cache")
+        count = len(rc.history)
+        each(lab.run, cache=folder / "cache")
+        assert len(rc.history) > count
+    """
+    texts = run(script, lab="def force(x): return x\ndef run(x): return force(x)")
+    assert any("changed lab.force, but" in text for text in texts)
 
 
 def test_modules_that_are_older_than_parallelz(tmp_path):

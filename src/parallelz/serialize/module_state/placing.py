@@ -89,6 +89,8 @@ class ModuleState:
             if key not in left or not is_same(each.value, left[key].value)
         }
         self.shipment, hook.watchers[:] = shipment, [self._follow]
+        if shipment.lost_patches:  # the cache compares only data
+            self.objection = f"workers lack your change to {shipment.lost_patches[0]}"
         words, versions = {*shipment.words}, shipment.versions
         earlier = {
             label: digest

@@ -61,6 +61,8 @@ class Shipment(NamedTuple):
         Digests of the changed variables that the map reads.
     words, written
         The names that the map's code uses, and those that it assigns or fills.
+    lost_patches
+        The functions that the map calls, and whose replacements do not travel.
     """
 
     moments: dict[str, Moment]
@@ -69,6 +71,7 @@ class Shipment(NamedTuple):
     versions: dict[str, Digest]
     words: list[str]
     written: list[str]
+    lost_patches: list[str]
 
 
 class Packer:

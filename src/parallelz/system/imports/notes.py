@@ -237,6 +237,13 @@ def changes_in(
     ]
 
 
+def count_as_imported(module: str, names: Collection[str]) -> None:
+    """Treat these variables as set by an import, because autoreload has run their lines."""
+    if node := nodes.get(id(sys.modules.get(module))):
+        changes = (each for each in node.changes() if each.place[1] in names)
+        node.note.set_by_imports.update((each.key, each.value) for each in changes)
+
+
 def nodes_in(value: object) -> list[Node]:
     """Return the nodes of an object and of the data in it, without code."""
     found: dict[Node, None] = {}

@@ -67,7 +67,8 @@ class ModuleChanges:
         self._sources = user_modules.current().sources
         self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
         self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
-        self._shipment = Shipment({}, {}, {}, {}, [], [])
+        self._shipment = Shipment({}, {}, {}, {}, [], [], [])
+        self._sent: set[Change] = set()
         self._parts: list[Definition] = []
         self._warnings: dict[str, str] = {}  # by label
         self._dumps: dict[tuple[object, ...], tuple[Digest, Nested]] = {}
@@ -141,7 +142,10 @@ class ModuleChanges:
         written = (each.bound | each.changed | each.changed_attributes for each in facts)
         shipment.words.extend(sorted(filter(str.isidentifier, self._tasks.by_word)))
         shipment.written.extend(sorted({*chain(*written)}))
-        for module, name, digest in self._expected():
+        unsent = [each for each in self._changes if each not in self._sent]
+        patches = (k for k in unsent if type(k.old) is FunctionType and not k.is_by_import)
+        shipment.lost_patches.extend(k.label for k in patches if k.label in self._warnings)
+        for module, name, digest in self._expected({each.node for each in unsent}):
             shipment.expected.setdefault(module, {})[name] = digest
         for label, reason in self._warnings.items():
             text = f"your program has changed {label}, but the workers keep their own value"
@@ -151,6 +155,7 @@ class ModuleChanges:
         """Add the edits for one state of the program to the shipment."""
         by_module: dict[str, Ranked] = defaultdict(list)
         for change, rank in self._sendable(changes):
+            self._sent.add(change)
             by_module[change.module].append((change, rank))
         moment = {}
         for module, ranked in by_module.items():
@@ -236,8 +241,14 @@ class ModuleChanges:
                 is_constructor = each.__name__.endswith("__") and "." in each.__qualname__
                 names.add(each.__qualname__.split(".")[-2 if is_constructor else -1])
         names.discard(name_of(self._function))
-        others = (each for name in names for each in self._others[name])
-        return bool(names & self._script_words) or any(k.__name__ != "__init__" for k in others)
+        home = change.module.rpartition(".")[2]
+        return not names.isdisjoint(self._script_words) or any(
+            each.__module__ == change.module
+            or not each.__globals__.keys().isdisjoint([home, name])
+            for name in names
+            for each in self._others[name]
+            if each.__name__ != "__init__"
+        )
 
     @cached_property
     def _script_words(self) -> set[str]:
@@ -268,7 +279,7 @@ class ModuleChanges:
             return str(error) or type(error).__name__
         return ""
 
-    def _expected(self) -> Iterator[tuple[str, str, bytes]]:
+    def _expected(self, differing: set[notes.Node]) -> Iterator[tuple[str, str, bytes]]:
         """Yield digests of what the map reads from modules that an import may not reproduce."""
         unsure = {
             name
@@ -285,7 +296,8 @@ class ModuleChanges:
             is_set = f"{module}.{name}" in assigned or last in self._shipment.written
             is_data = not (issubclass(type(value), type | ModuleType) or last.endswith("__"))
             is_compared = module in unsure and is_data and not is_set
-            if is_compared and (digest := digest_of_variable(module, name)):
+            is_comparable = is_compared and differing.isdisjoint(notes.nodes_in(value))
+            if is_comparable and (digest := digest_of_variable(module, name)):
                 yield module, name, digest
 
 
