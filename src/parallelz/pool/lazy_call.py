@@ -232,9 +232,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
         shown.callback(_close, results, workers)
         if is_ordered:
             backlog = Backlog(
-                workers.view.__len__,
-                counts_items=not are_in_memory(call.sequences),
-                ends_at_error=not call.return_exceptions,
+                workers.view.__len__, call.sequences, ends_at_error=not call.return_exceptions
             )
             results._pass_slow_items(backlog)
         bar = None

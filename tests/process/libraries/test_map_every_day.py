@@ -88,6 +88,40 @@ def test_imap_passes_a_slow_item_until_memory_is_full(
         assert [number for number, _ in itertools.islice(results, 40)] == [*range(1, 41)]
 
 
+def drained(items):
+    while items:
+        yield items.pop(0)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    "input_of",
+    [
+        lambda todo: todo,
+        lambda todo: (each for each in todo),
+        lambda todo: map(int, drained(todo)),
+        lambda todo: iter(lambda: todo.pop(0) if todo else None, None),
+    ],
+)
+def test_a_slow_item_does_not_drain_an_input_that_the_loop_feeds(client, input_of):
+    def visit(page):
+        time.sleep(0 if page else 0.5)
+        return page
+
+    todo, visited = [*range(20)], []
+    with parallelz.using(client):
+        for page in quiet_imap(visit, input_of(todo)):
+            visited.append(page)
+            todo += [] if page else [20, 21]
+    assert visited == [*range(22)]
+
+
+@pytest.mark.parametrize("input_of", [list, iter, lambda stars: (str(k) for k in stars)])
+def test_ordinary_inputs_may_be_read_early(input_of):
+    waiting = backlog.Backlog(lambda: 2, [input_of([0] * 50)], ends_at_error=True)
+    assert waiting.spare_count(0) == 50
+
+
 @pytest.mark.process
 def test_imap_ends_its_workers_and_its_bar_with_the_last_result(capsys):
     results = parallelz.imap(lambda _: os.getpid(), "abc", n=1, chunksize=2)

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import gc
+import math
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
+from parallelz.client.maps.arguments import length_of
 from parallelz.client.results.held import buffer_bytes
 from parallelz.client.results.task_group import TaskRef
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 
 BYTES_MAX = 64 * 1024 * 1024
 TASKS_PER_ENGINE_MAX = 1000
 UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
+
+_TAKING = frozenset(
+    ["acquire", "get", "get_nowait", "heappop", "pop", "popitem", "popleft", "recv", "wait"]
+)
+"""An input whose code has one of these names may take its items from the loop."""
 
 
 class Backlog:
@@ -19,19 +29,22 @@ class Backlog:
 
     Parameters
     ----------
-    counts_items
-        Whether items take memory because they have been read. The program may hold each until
-        its result comes, as `itertools.tee` does.
     ends_at_error
         Whether the items after a failed one are needless.
     """
 
     def __init__(
-        self, count_engines: Callable[[], int], *, counts_items: bool, ends_at_error: bool
+        self,
+        count_engines: Callable[[], int],
+        sequences: Sequence[Iterable[object]],
+        *,
+        ends_at_error: bool,
     ) -> None:
         self._count_engines = count_engines
         self._engine_count = max(count_engines(), 1)
-        self._counts_items, self._ends_at_error = counts_items, ends_at_error
+        self._sequences, self._ends_at_error = sequences, ends_at_error
+        # The program may hold each item until its result comes, as `itertools.tee` does.
+        self._counts_items = not are_in_memory(sequences)
         self._unmeasured: dict[int, TaskRef] = {}
         self._sizes: dict[int, int] = {}
         self._nbytes = 0
@@ -71,3 +84,31 @@ class Backlog:
             return False
         unfinished = sum(each.is_pending(place) for each, place in self._unmeasured.values())
         return unfinished < UNFINISHED_PER_ENGINE * engine_count
+
+    def spare_count(self, read_count: int) -> float:
+        """Return how many more items may be read early.
+
+        The loop may feed its own input, which would then end too soon, or wait forever.
+        """
+        lengths = ((each, length_of(each)) for each in self._sequences)
+        return min(_spare_in(each) if n is None else n - read_count for each, n in lengths)
+
+
+def _spare_in(source: object) -> float:
+    """Estimate `spare_count` for an input without a length, and for the iterators in it."""
+    count, found = math.inf, [source]
+    for each in found:  # it grows meanwhile
+        kind = type(each)
+        method = getattr(kind, "__next__", None) or getattr(kind, "__iter__", None)
+        code = getattr(each, "gi_code", None) or getattr(method, "__code__", None)
+        if kind.__name__ == "callable_iterator" or (code and _TAKING & {*code.co_names}):
+            return 0
+        if kind.__name__ == "list_iterator":
+            count = min(count, operator.length_hint(each))
+        parts = gc.get_referents(each)
+        if kind in (map, zip):  # they keep their iterators in a tuple
+            parts = [k for part in parts if type(part) is tuple for k in part]
+        found += (
+            k for k in parts if issubclass(type(k), Iterator) and id(k) not in map(id, found)
+        )
+    return count

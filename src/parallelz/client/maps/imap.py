@@ -164,7 +164,7 @@ class Feed:
         divide = _chunks_of if size == 1 or are_passive(columns) else _chunks_as_read
         self._chunks = divide(zip(*columns, *indices, strict=False), size)
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
-        self._item_count = 0
+        self.item_count = 0
 
     def submit_next(self, count: int) -> Group | Failed | None:
         """Submit up to `count` tasks; return None at the end of the input.
@@ -176,17 +176,17 @@ class Feed:
             chunks = [self._alone.popleft()]
         elif not (chunks := [*islice(self._chunks, count if self.may_group else 1)]):
             return None
-        first, lengths = self._item_count, [*map(len, chunks)]
+        first, lengths = self.item_count, [*map(len, chunks)]
         try:
             with numbering_items(lengths[0], first):
                 submission = self._submit(*map(self._call_for, chunks))
         except Exception as error:  # noqa: BLE001 - pickling runs the user's code
             if len(chunks) == 1:
-                self._item_count += lengths[0]
-                return Failed(error, range(first, self._item_count))
+                self.item_count += lengths[0]
+                return Failed(error, range(first, self.item_count))
             self._alone += chunks  # only the bad ones fail
             return self.submit_next(1)
-        self._item_count += sum(lengths)
+        self.item_count += sum(lengths)
         return Group(self._ledger, submission, lengths, first)
 
     def _call_for(self, chunk: Chunk) -> Call:
@@ -422,15 +422,18 @@ class LazyMapIterator(ResultIterator):
 
     def _wait_for_next(self) -> None:
         backlog = self._backlog
-        while not self._has_next():
-            if backlog is None or self._feed is None:
-                self._wait(self._has_next)
-                continue
+        while backlog and (feed := self._feed) and not self._has_next():
             self._wait(lambda: self._has_next() or backlog.wants_more())
-            if not self._has_next():
-                backlog.measure()
-                if backlog.wants_more():
-                    self._read(self._feed, int(self._step))
+            if self._has_next():
+                return
+            backlog.measure()
+            count = int(min(self._step, backlog.spare_count(feed.item_count) / feed.chunksize))
+            if count < 1:
+                break
+            if backlog.wants_more():
+                self._read(feed, count)
+        if not self._has_next():
+            self._wait(self._has_next)
 
     def _take_next(self, *, is_argument: bool) -> None:
         """Wait for the next result and unpack its items, or raise its error.
