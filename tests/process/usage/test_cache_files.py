@@ -435,6 +435,7 @@ def module(project, monkeypatch, request):
     del sys.modules[name]
 
 
+@pytest.mark.filterwarnings("ignore:f uses what your program has changed in a module")
 def test_a_module_variable_that_engines_do_not_have_is_named(project, module):
     lab = module("import math\nN = math.floor(1.5)\ndef f(x): return x * N")
     assert [project.run(lab.f, [1]) for _ in range(2)] == [([1], 0), ([1], 1)]
