@@ -76,10 +76,14 @@ class _Reader(pickle.Pickler):
         return (id, (reduced[1],), *reduced[2:5]) if type(reduced) is tuple else (id, ())
 
     def _add_array(self, array: Any) -> None:  # noqa: ANN401 - numpy is optional
-        owner = array
-        while isinstance(owner, self._array):
-            owner = owner.base
-        if not isinstance(owner, mmap.mmap):  # a file may be larger than the memory
-            flags = ["external_loop", "buffered", "zerosize_ok"]
-            for piece in sys.modules["numpy"].nditer(array, flags, buffersize=_PIECE_LENGTH):
-                self._checksum.write(piece.tobytes())
+        owner = root = array
+        while owner is not None:
+            if isinstance(owner, mmap.mmap):  # a file may be larger than the memory
+                return
+            root = owner if isinstance(owner, self._array) else root
+            owner = owner.obj if type(owner) is memoryview else getattr(owner, "base", None)
+        if root.nbytes < array.nbytes:  # a broadcast or a sliding window repeats its data
+            array = root
+        flags = ["external_loop", "buffered", "zerosize_ok"]
+        for piece in sys.modules["numpy"].nditer(array, flags, buffersize=_PIECE_LENGTH):
+            self._checksum.write(piece.tobytes())
