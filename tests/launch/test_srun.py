@@ -79,4 +79,10 @@ def test_a_job_that_has_lost_a_node_uses_the_others_and_their_gpus(
     command = engines._command(str(tmp_path))
     assert {"--nodes=2", "--gpus=4"} <= {*command}
     assert "set -- 1 3;" in command[-1]
-    assert "GPUs for 2 engines" in engines.shortfall()
+    assert "room for 4 of 6 engines" in engines.shortfall()
+
+    # Another node dies, and Slurm has not noticed that yet.
+    failure = "Task launch for StepId=7.1 failed on node a: Communication connection failure"
+    (tmp_path / "srun").write_text(f"#!/bin/sh\necho 'srun: error: {failure}' >&2; exit 233")
+    assert {"--nodes=1", "--exclude=a", "--gpus-per-node=3"} <= {*engines._command("")}
+    assert "has lost a," in engines.shortfall()
