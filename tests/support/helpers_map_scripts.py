@@ -620,7 +620,7 @@ EFFECTS = {
         """
         Path("bodies.py").write_text("g = 9.81\\nclass Body:\\n    def fall(self): return g")
         sys.path_importer_cache.clear()
-        import bodies
+        import parallelz, bodies
         bodies.g = 1.62
         result = each(lambda body: body.fall(), [bodies.Body(), bodies.Body()])
         """,

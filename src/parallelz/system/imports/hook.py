@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import os
 import sys
-from _thread import _local
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from threading import local
 from types import ModuleType
 
 from parallelz.system.imports import notes, places
@@ -23,7 +23,7 @@ watchers: list[Callable[[str], object]] = []
 """Called with the name of the module whose code runs next; with "" after the last import."""
 
 
-class _Thread(_local):
+class _Thread(local):
     def __init__(self) -> None:
         self.searched: set[str] = set()  # other finders may ask all finders, too
         self.running: list[str] = []
@@ -41,23 +41,18 @@ def install() -> None:
         if type(spec) is ModuleSpec and spec.name == name and _may_be_own(spec):
             older[name], notes.own_names[name] = spec, None
     for name, spec in older.items():
-        if getattr(spec, "_initializing", False):
-            spec.__class__ = _RunningSpec
-        elif not notes.note_of(name):
-            _take_note(name, sys.modules[name], None)
+        _note_older(name, spec)
     finders = sys.meta_path
     finders.insert(finders.index(PathFinder) if PathFinder in finders else 0, _Finder())
 
 
-class _RunningSpec(ModuleSpec):
-    """The spec of a module that is importing parallelz, so its own import has yet to end."""
+def _note_older(name: str, spec: ModuleSpec) -> None:
+    from parallelz.system.python import internals  # slow to import
 
-    def __setattr__(self, name: str, value: object) -> None:
-        super().__setattr__(name, value)
-        if name == "_initializing" and not value:
-            object.__setattr__(self, "__class__", ModuleSpec)
-            if self.name in sys.modules:
-                _take_note(self.name, sys.modules[self.name], [])
+    take = partial(_take_note, name, sys.modules[name])
+    is_importing_parallelz = internals.call_at_end_of_import(spec, partial(take, []))
+    if not (is_importing_parallelz or notes.note_of(name)):
+        take(None)
 
 
 class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from _thread import _local
 from collections import OrderedDict, deque
 from functools import partial
+from threading import local
 from types import (
     CellType,
     FunctionType,
@@ -41,7 +41,7 @@ _FIELDS: dict[type, tuple[str, ...]] = {
     staticmethod: ("__func__",),
     property: ("fget", "fset"),
 }
-_PLAIN_BASES = (object, SimpleNamespace, _local, *COLLECTIONS)
+_PLAIN_BASES = (object, SimpleNamespace, local, *COLLECTIONS)
 _PLAIN_LIBRARIES = ("abc", "argparse", "collections", "pydantic", "pydantic_settings", "typing")
 
 
@@ -66,7 +66,7 @@ def is_plain(kind: type, own_modules: Container[str]) -> bool:
 def attributes_of(holder: Any) -> Any:  # noqa: ANN401 - any object
     """Return the ``__dict__`` of an object, or an empty dict."""
     kind = type(holder)
-    if issubclass(kind, (type, _local)):
+    if issubclass(kind, (type, local)):
         return vars(holder)
     return object.__getattribute__(holder, "__dict__") if kind.__dictoffset__ else {}
 

@@ -415,3 +415,19 @@ def as_if_spawning(duplicate: Callable[[int], object]) -> Iterator[None]:
         yield
     finally:
         context.set_spawning_popen(before)
+
+
+def call_at_end_of_import(spec: Private, function: Callable[[], object]) -> bool:
+    """Call a function when the running import of a module ends; False if none is running."""
+    if not getattr(spec, "_initializing", False):
+        return False
+    kind = type(spec)
+
+    def set_attribute(self: object, name: str, value: object) -> None:
+        object.__setattr__(self, name, value)
+        if name == "_initializing" and not value:
+            object.__setattr__(self, "__class__", kind)
+            function()
+
+    spec.__class__ = type(kind.__name__, (kind,), {"__setattr__": set_attribute})
+    return True
