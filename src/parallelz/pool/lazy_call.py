@@ -176,7 +176,7 @@ def imap(
     ----------
     *sequences
         They may be endless. They are read while you take results, a few tasks per worker ahead.
-        Behind a slow item, the other workers go on until 64 MiB of items and results wait.
+        If their length is known, workers pass a slow item until 64 MiB of results wait.
     copy
         False also captures the items of lists, tuples and arrays at this call.
     ordered

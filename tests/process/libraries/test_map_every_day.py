@@ -81,7 +81,7 @@ def test_imap_passes_a_slow_item_until_memory_is_full(
         return number, bytes(result_bytes)
 
     monkeypatch.setattr(backlog, "BYTES_MAX", 1_000_000)
-    items = map(bytes, itertools.repeat(item_bytes))
+    items = itertools.repeat(bytes(item_bytes))
     with parallelz.using(client), quiet_imap(fit, itertools.count(), items) as results:
         next(results)
         assert 20 <= len(os.listdir(tmp_path)) <= 30
@@ -116,7 +116,7 @@ def test_a_slow_item_does_not_drain_an_input_that_the_loop_feeds(client, input_o
     assert visited == [*range(22)]
 
 
-@pytest.mark.parametrize("input_of", [list, iter, lambda stars: (str(k) for k in stars)])
+@pytest.mark.parametrize("input_of", [list, iter, reversed])
 def test_ordinary_inputs_may_be_read_early(input_of):
     waiting = backlog.Backlog(lambda: 2, [input_of([0] * 50)], ends_at_error=True)
     assert waiting.spare_count(0) == 50

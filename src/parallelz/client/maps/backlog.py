@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import gc
-import math
+import itertools
 import operator
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
@@ -17,11 +17,6 @@ from parallelz.client.wire.outgoing.slicing import are_in_memory
 BYTES_MAX = 64 * 1024 * 1024
 TASKS_PER_ENGINE_MAX = 1000
 UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
-
-_TAKING = frozenset(
-    ["acquire", "get", "get_nowait", "heappop", "pop", "popitem", "popleft", "recv", "wait"]
-)
-"""An input whose code has one of these names may take its items from the loop."""
 
 
 class Backlog:
@@ -85,30 +80,19 @@ class Backlog:
         unfinished = sum(each.is_pending(place) for each, place in self._unmeasured.values())
         return unfinished < UNFINISHED_PER_ENGINE * engine_count
 
-    def spare_count(self, read_count: int) -> float:
+    def spare_count(self, read_count: int) -> int:
         """Return how many more items may be read early.
 
-        The loop may feed its own input, which would then end too soon, or wait forever.
+        Only those that are known to be there, because the loop may feed its own input. That
+        would then end too soon, or wait forever.
         """
-        lengths = ((each, length_of(each)) for each in self._sequences)
-        return min(_spare_in(each) if n is None else n - read_count for each, n in lengths)
+        return min(_left_in(each, read_count) for each in self._sequences)
 
 
-def _spare_in(source: object) -> float:
-    """Estimate `spare_count` for an input without a length, and for the iterators in it."""
-    count, found = math.inf, [source]
-    for each in found:  # it grows meanwhile
-        kind = type(each)
-        method = getattr(kind, "__next__", None) or getattr(kind, "__iter__", None)
-        code = getattr(each, "gi_code", None) or getattr(method, "__code__", None)
-        if kind.__name__ == "callable_iterator" or (code and _TAKING & {*code.co_names}):
-            return 0
-        if kind.__name__ == "list_iterator":
-            count = min(count, operator.length_hint(each))
-        parts = gc.get_referents(each)
-        if kind in (map, zip):  # they keep their iterators in a tuple
-            parts = [k for part in parts if type(part) is tuple for k in part]
-        found += (
-            k for k in parts if issubclass(type(k), Iterator) and id(k) not in map(id, found)
-        )
-    return count
+def _left_in(source: Iterable[object], read_count: int) -> int:
+    if (length := length_of(source)) is not None:
+        return length - read_count
+    if not isinstance(source, Iterator):
+        return 0
+    is_endless = type(source) in (itertools.count, itertools.repeat)
+    return operator.length_hint(source, sys.maxsize if is_endless else 0)
