@@ -7,6 +7,7 @@ import os
 import random
 import threading
 import time
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -87,6 +88,7 @@ def test_without_copies_a_worker_loads_the_data_once():
     for arguments in (
         (mesh.look, NUMBERS),
         (lambda row: row[0].look(row[1]), [(mesh, k) for k in NUMBERS]),
+        (lambda job: job.mesh.look(job.k), [SimpleNamespace(mesh=mesh, k=k) for k in NUMBERS]),
         (functools.partial(lambda mesh, cell: mesh.look(cell[0]), mesh), mesh.cells[:12]),
     ):
         lazy = parallelz.imap(*arguments, n=2, copy=False, progress=False, seed=1, chunksize=5)
@@ -164,3 +166,10 @@ def test_slow_copies_are_named_once(monkeypatch, capfd):
     monkeypatch.setattr(copy_time, "LOST_S_MAX", 0.3)
     quiet_map(functools.partial(lambda _, k: k, Slow()), NUMBERS)
     assert capfd.readouterr().err.count("pass copy=False") == 1
+
+
+def test_without_copies_an_item_that_cannot_travel_is_named():
+    mesh = new_mesh()
+    jobs = [SimpleNamespace(mesh=mesh, k=k) for k in (0, threading.Lock(), 2)]
+    with pytest.raises(parallelz.SerializationError, match="item 1"):
+        quiet_map(id, jobs, copy=False, context="spawn")

@@ -126,7 +126,11 @@ class _Plan:
             else []
         )
         is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
-        if not self._copies and (is_entangled or self._overlaps_function(rows or self._rows())):
+        if not self._copies and (
+            is_entangled
+            or self._share_deeper_parts(shared)
+            or self._overlaps_function(rows or self._rows())
+        ):
             return self._carried()
         if is_entangled:
             return self._as_they_are()
@@ -152,8 +156,9 @@ class _Plan:
 
     def _carried(self) -> Passed:
         """Send all items with the function, so that one copy has all their references."""
-        if self._read(self._columns).size.nbytes > DEFINITIONS_BYTES_MAX:
-            return self._as_they_are()
+        survey = self._read(self._columns)
+        if not survey.is_complete or survey.size.nbytes > DEFINITIONS_BYTES_MAX:
+            return self._as_they_are()  # then an error names its item
         self._check_unsent()
         self._fixed = self._fix(partial(call_with_script, [*self._columns], self._function))
         return self._with_source(self._source._replace(is_carried=True)), [self._numbers]
@@ -245,6 +250,17 @@ class _Plan:
                 except SerializationError:  # it comes again, with the number of its item
                     return SharedPickles()
         return shared
+
+    def _share_deeper_parts(self, shared: SharedPickles) -> bool:
+        """Return whether rows share so much, as in attributes, that engines should get all."""
+        if len(self._numbers) < COUNT_MIN:
+            return False
+        ends = [tuple(each[k] for each in self._columns) for k in (0, self._numbers[-1])]
+        ends = with_placeholders(ends, shared.placeholders, {})
+        both_bytes = self._read(ends).size.nbytes
+        common_bytes = sum(self._read(each).size.nbytes for each in ends) - both_bytes
+        extra_bytes = (both_bytes - common_bytes) / 2 * len(self._connection.ledger.engines)
+        return common_bytes > max(extra_bytes, SMALL_BYTES_MAX)
 
     def _forks_should_copy(self, shared: SharedPickles, rows: Iterable[Row]) -> bool:
         """Return whether forks should copy their rows, which is slower for small ones."""
