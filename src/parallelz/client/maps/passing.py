@@ -235,11 +235,7 @@ class _Plan:
             self._columns, max(len(hosts) + 1, COUNT_MIN)
         ).values()
         if self._heritage and not self._fixed.ids:  # forks copy these without any pickle
-            values = [
-                k
-                for k in values
-                if type(k) is not array_type() or not is_plain(k) or k.nbytes > VALUE_BYTES_MAX
-            ]
+            values = [each for each in values if not _is_small_array(each)]
         shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
         with comparing(self._definitions.comparison()):
             for value in values:
@@ -300,6 +296,11 @@ class _Plan:
                 if overlap(members, rest) or not ids.isdisjoint(rest):
                     return True
         return self._overlaps_function([(*shared.values,)])
+
+
+def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
+    is_array = type(value) is array_type()
+    return is_array and is_plain(value) and value.nbytes <= VALUE_BYTES_MAX
 
 
 def _objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:

@@ -25,14 +25,16 @@ def is_plain(value: Any) -> bool:  # noqa: ANN401 - any object
     """Return whether this is an array or a table that its library copies as pickle would."""
     if serializers:
         return False
-    if type(value) is array_type():
+    is_array = type(value) is array_type()
+    if is_array:
         return not value.dtype.hasobject and shared_owner(value) is None
     return is_plain_table(value)
 
 
 def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
     """Return a copy of a plain value, several times as quickly as pickle."""
-    return value.copy("A") if type(value) is array_type() else copy_of_table(value)
+    is_array = type(value) is array_type()
+    return value.copy("A") if is_array else copy_of_table(value)
 
 
 def copied(rows: list[Row]) -> list[Row]:

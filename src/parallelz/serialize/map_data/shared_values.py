@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
 from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, view_of
 from parallelz.serialize import payload
@@ -98,7 +98,7 @@ def replaced(row: Row, replace: Callable[[object], object], records: dict[int, o
         if type(value) is dict:
             made = dict(zip(value, new, strict=True))
         elif type(value) is not list:
-            made = tuple.__new__(value.__class__, new)
+            made = tuple.__new__(cast("type[Row]", type(value)), new)
         return records.setdefault(id(value), made)
 
     return (*map(argument, row),)

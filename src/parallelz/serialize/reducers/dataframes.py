@@ -49,7 +49,8 @@ def is_plain_table(data: Pandas) -> bool:
 
 def _is_plain_part(pandas: Pandas, part: Pandas) -> bool:
     # pandas' copy has the order of C, and the order decides how sums are rounded.
-    if type(part) is array_type() and (part.flags.fnc or shared_owner(part) is not None):
+    is_array = type(part) is array_type()
+    if is_array and (part.flags.fnc or shared_owner(part) is not None):
         return False
     if part.dtype.kind in "biufcmM" or type(part.dtype) is pandas.StringDtype:
         return True
