@@ -126,7 +126,7 @@ class ModuleVariables:
                 code = each.__code__
                 empty = tuple(CellType() for _ in code.co_freevars)
                 bare = FunctionType(code, each.__globals__, closure=empty)
-                self._sent.put(id(code), each if id(each) in notes.nodes else bare)
+                self._sent.put(id(code), each if notes.node_of(each) else bare)
 
     def _changes_of(self, read: ModuleValue) -> Iterator[Change]:
         """Yield the changes of a variable, and of the objects in it."""
@@ -134,7 +134,7 @@ class ModuleVariables:
         *classes, name = read.name.split(".")
         for each in classes:
             holder = getattr(holder, each, None)
-        node, place = notes.nodes.get(id(holder)), (ATTRIBUTE, name)
+        node, place = notes.node_of(holder), (ATTRIBUTE, name)
         value = places.read(holder, place)
         if node is None or node.ignores(*place, value):
             return

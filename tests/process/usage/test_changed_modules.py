@@ -294,6 +294,40 @@ def test_results_are_not_cached_if_a_patch_cannot_travel(run):
     assert any("changed lab.force, but" in text for text in texts)
 
 
+def test_a_note_keeps_no_data_or_file_alive(run):
+    lab = """
+        import numpy as np
+        raw, parts, rows = np.ones(9), {"a": [np.ones(9)]}, [np.ones(9)] * 2000
+        def run(x): return raw, parts, rows
+    """
+    script = """
+        import weakref
+        lab.log = open(folder / "log", "w")
+        import late
+        lab.log.close()
+        held = [*map(weakref.ref, [lab.raw, lab.parts["a"][0], lab.rows[0], lab.log])]
+        lab.raw = lab.parts = lab.rows = lab.log = None
+        assert all(each() is None for each in held)
+        same(lab.run)
+    """
+    assert run(script, lab=lab, late="") == []
+
+
+def test_a_modules_warning_points_at_its_importer(run):
+    script = """
+        import warnings
+        with warnings.catch_warnings(record=True) as seen: import late
+        assert seen[0].filename == "<string>"
+    """
+    assert run(script, lab="", late="import warnings; warnings.warn('old', stacklevel=2)") == []
+
+
+def test_a_small_change_to_a_large_array_is_warned_of(run):
+    lab = "import numpy as np\ngrid = np.zeros(2_200_000)\ndef run(x): return grid[x]"
+    assert "another value of lab.grid" in run("lab.grid[1] = 5; each(lab.run)", lab=lab)[0]
+    assert run("lab.grid += 1; same(lab.run)") == []
+
+
 def test_modules_that_are_older_than_parallelz(tmp_path):
     (tmp_path / "old.py").write_text("a = 1\nb = 1")
     (tmp_path / "driver.py").write_text(

@@ -124,6 +124,8 @@ class ModuleState:
     def _reset(self) -> None:
         """Empty the memos that tasks have filled, because they stem from other settings."""
         for each in self._left.values():
+            if not each.is_reversible:
+                continue
             if is_same(places.read(each.node.value, each.place), each.value):
                 old = each.node.note.set_by_imports.get(each.key, each.old)
                 places.write(each.node.value, each.place, old)
@@ -185,7 +187,7 @@ class ModuleState:
         """Return whether the engine has no value of its own in a place; warn if in doubt."""
         if edit.place == ALL and issubclass(type(holder), dict):
             return True  # only the order
-        node, inner = notes.nodes.get(id(holder)), notes.nodes.get(id(old))
+        node, inner = notes.node_of(holder), notes.node_of(old)
         is_own = (id(holder), edit.place) in self._own or bool(inner and inner.is_altered())
         if edit.rank == Rank.OF_IMPORT:
             if edit.place == ALL:
@@ -204,7 +206,7 @@ class ModuleState:
         written = self._placed[name][1]
         while written:
             holder, place, old, new = written[-1]
-            node, key = notes.nodes.get(id(holder)), (id(holder), place)
+            node, key = notes.node_of(holder), (id(holder), place)
             imported = node.note.set_by_imports if node else {}
             if key in imported and place == ALL:  # a module registers itself only once
                 known = {*map(id, old), *map(id, new)}
@@ -221,12 +223,12 @@ class ModuleState:
         """Check a module whose import here may not have matched the program's."""
         self._compared.add(name)
         moment = shipment.moments.get(name)
-        if moment is not None and moment == self._imported_at.get(sys.modules[name], {}):
-            return
+        is_matching = moment == self._imported_at.get(sys.modules[name], {})
         changed = [f"{each.label}." for each in (self._own | self._left).values()]
         labels = [
             f"{name}.{variable}"
             for variable, digest in shipment.expected[name].items()
+            if not is_matching or f"{name}.{variable}" in shipment.sampled
             if not any(each.startswith(f"{name}.{variable}.") for each in changed)
             if digest_of_variable(name, variable) != digest
         ]
@@ -236,6 +238,8 @@ class ModuleState:
                 if moment is None
                 else f"They imported {name} with other settings; restart them"
             )
+            if is_matching:
+                remedy = "After you change a large array in place, assign a copy of it"
             self._warn(
                 f"workers have another value of {', '.join(labels)} than your program. {remedy}"
             )

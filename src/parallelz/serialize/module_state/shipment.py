@@ -61,6 +61,8 @@ class Shipment(NamedTuple):
         Digests of the changed variables that the map reads.
     words, written
         The names that the map's code uses, and those that it assigns or fills.
+    sampled
+        Those of the expected variables that have arrays too large to be watched.
     lost_patches
         The functions that the map calls, and whose replacements do not travel.
     """
@@ -72,6 +74,7 @@ class Shipment(NamedTuple):
     words: list[str]
     written: list[str]
     lost_patches: list[str]
+    sampled: list[str]
 
 
 class Packer:
@@ -99,7 +102,7 @@ class Packer:
 
     def path_of(self, value: object) -> Path | None:
         """Return where an engine finds its own version of an object, if it has one."""
-        node = notes.nodes.get(id(value))
+        node = notes.node_of(value)
         if node is None or id(value) in self._altered or node.path[0] not in self._modules:
             return None
         if type(value).__hash__ not in (None, object.__hash__):  # it may be a key in a path

@@ -103,7 +103,14 @@ def _import(
         running.pop()
         if not running:
             _note_side_effects(_thread.before)
+            for change in _thread.before:
+                with suppress(Exception):
+                    change.loosen()
         _announce(running[-1] if running else "")
+
+
+# `warnings` skips frames with such a file name, so a module's ``stacklevel=2`` still works.
+_import.__code__ = _import.__code__.replace(co_filename="<parallelz in importlib._bootstrap>")
 
 
 def _announce(name: str) -> None:
@@ -113,7 +120,7 @@ def _announce(name: str) -> None:
 
 def _forget(module: ModuleType) -> list[Change]:
     """Drop the note of a module that is reloaded; return the variables added to it."""
-    if (node := notes.nodes.get(id(module))) is None:
+    if (node := notes.node_of(module)) is None:
         return []
     node.note.discard()
     return [each for each in node.changes() if each.old is places.Absent]

@@ -6,18 +6,19 @@ the user's objects are compared place by place. Anything else is compared by a c
 
 from __future__ import annotations
 
+import math
 import sys
-from itertools import chain
-from operator import is_
+from itertools import chain, compress
+from operator import attrgetter, is_
 from types import BuiltinFunctionType, FunctionType, GetSetDescriptorType, ModuleType
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 from parallelz.system.imports import places
 from parallelz.system.imports.places import ALL, ATOMS, ATTRIBUTE, CONTENT, FIELD, ITEM, Absent
 
 TYPE_CHECKING = False  # typing is slow to import
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
     from typing import Any
 
 Path = tuple["Any", ...]
@@ -31,6 +32,8 @@ QUICK_BYTES_MAX, QUICK_COUNT_MAX = 64 * 1024, 20
 _CONSTANT_PACKAGES = frozenset(
     ["__future__", "datetime", "decimal", "enum", "logging", "pathlib", "re", "typing"]
 )
+_CODE = (type, FunctionType, ModuleType)
+_DEFAULTS = attrgetter("__defaults__", "__kwdefaults__")
 _SKIPPED = ATOMS | {BuiltinFunctionType, GetSetDescriptorType, ModuleType, range}
 _BOOKKEEPING = frozenset(["_abc_impl", "_value2member_map_", "_member_map_", "_member_names_"])
 
@@ -41,16 +44,63 @@ nodes: WeakValueDictionary[int, Node] = WeakValueDictionary()
 """By the ids of their values."""
 
 
+class Gone:
+    """Stands for an object of the import that the program has dropped."""
+
+
 class Node:
-    """An object, with its tables or its checksum at the end of the import."""
+    """An object, with its tables or its checksum at the end of the import.
 
-    __slots__ = ("__weakref__", "checksum", "note", "path", "tables", "value")
+    A *loose* node does not keep its object alive, because that may hold much data or an open
+    file. The tables of other nodes contain such a node instead of its object.
+    """
 
-    def __init__(self, note: Note, path: Path, value: object) -> None:
-        self.note, self.path = note, path
-        self.value: Any = value
-        self.tables: places.Tables = {}
+    def __init__(self, note: Note, parent: Node | None, path: Path, value: object) -> None:
+        self.note, self.parent, self.path, self.id = note, parent, path, id(value)
         self.checksum: Any = None
+        self.has_loose_parts = False
+        self.look_up: Callable[[], object] | None = None  # only of a loose node
+        self._value, self._kind = value, type(value)
+        self._tables: places.Tables = {}
+
+    @property
+    def value(self) -> Any:  # noqa: ANN401 - any object
+        """The object, or `Gone`."""
+        found = self.look_up() if self.look_up else self._value
+        return Gone if found is None else found
+
+    @property
+    def tables(self) -> places.Tables:
+        """What the object held."""
+        if not self.has_loose_parts:
+            return self._tables
+        return _converted(self._tables, lambda each: each.value if type(each) is Node else each)
+
+    @tables.setter
+    def tables(self, tables: places.Tables) -> None:
+        self._tables = tables
+
+    def loosen(self) -> None:
+        """Stop keeping the object alive, and the data that contains it."""
+        if self.parent and not (self.look_up or issubclass(type(self._value), _CODE)):
+            try:
+                self.look_up = ref(self._value)
+            except TypeError:  # such as a list
+                self.look_up = self._find_in_parent
+            self._value = None
+            self.parent.loosen()
+
+    def release(self, loose: dict[int, Node]) -> None:
+        """Replace the objects with these ids in its tables."""
+        self._tables = _converted(self._tables, lambda each: loose.get(id(each), each))
+        self.has_loose_parts = True
+
+    def _find_in_parent(self) -> object:
+        if self.parent is None or (holder := self.parent.value) is Gone:
+            return None
+        found = places.read(holder, self.path[-1])
+        candidates = found if self.path[-1][0] == CONTENT else [found]
+        return next((k for k in candidates if id(k) == self.id and type(k) is self._kind), None)
 
     def noted(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
         """Return what the import has left in a place."""
@@ -60,15 +110,20 @@ class Node:
 
     def is_altered(self) -> bool:
         """Return whether it has a checksum, and that has changed."""
-        return bool(self.checksum) and _checksum_of(self.value).value != self.checksum.value
+        if not self.checksum or (value := self.value) is Gone:
+            return False
+        return bool(_checksum_of(value).value != self.checksum.value)
 
     def changes(self, altered: Collection[int] = ()) -> Iterator[Change]:
         """Yield the places that have other values now, or objects with these ids."""
-        if ITEM in self.tables and _is_long(self.value):  # too many to list; see `altered_ids`
+        if self.value is Gone:
+            return
+        tables = self.tables
+        if ITEM in tables and _is_long(self.value):  # too many to list; see `altered_ids`
             yield Change(self, ALL, places.read(self.value, ALL))
             return
         for kind, now in places.tables_of(self.value).items():
-            before = self.tables.get(kind, {})
+            before = tables.get(kind, {})
             has_same_keys = _are_identical(now, before)
             if has_same_keys and not altered and _are_identical(now.values(), before.values()):
                 continue
@@ -97,7 +152,7 @@ class Change:
 
     def __init__(self, node: Node, place: places.Place, value: object) -> None:
         self.node, self.place = node, place
-        self.value: Any = value
+        self._look_up: Callable[[], object] = lambda: value
         self.key = (id(node.value), place)
         self.path: Path = (*node.path, place)
         self.module: str = node.path[0]
@@ -106,9 +161,28 @@ class Change:
         self.is_by_import = self.key in imported and places.is_same(imported[self.key], value)
 
     @property
+    def value(self) -> Any:  # noqa: ANN401 - any object
+        """The new value, or `Gone`."""
+        return self._look_up()
+
+    def loosen(self) -> None:
+        """Stop keeping the value alive, if it is a file or a large array or table."""
+        kind = type(value := self.value)
+        is_large = hasattr(kind, "shape") and math.prod(value.shape) > QUICK_BYTES_MAX
+        if kind.__weakrefoffset__ and (is_large or hasattr(kind, "close")):
+            weak = ref(value)
+            self._look_up = lambda: Gone if weak() is None else weak()
+
+    @property
     def old(self) -> Any:  # noqa: ANN401 - any object
         """The value after the import."""
         return self.node.noted(self.place)
+
+    @property
+    def is_reversible(self) -> bool:
+        """Whether the object and the old value still exist."""
+        old = self.old if self.place == ALL else [self.old]
+        return all(each is not Gone for each in (self.node.value, *old))
 
     @property
     def label(self) -> str:
@@ -135,19 +209,47 @@ class Note:
         self.functions: list[Node] = []
         self.holders: list[Node] = []
         self.opaque: list[Node] = []
-        self.dicts: list[dict[object, object]] = []
-        self._views: list[Any] = []  # of the holders, for a comparison that runs in C
-        self._has_fields = False
-        waiting: list[tuple[Path, object]] = [((name,), module)]
-        for path, value in waiting:  # it grows meanwhile
-            if value is module or (id(value) not in nodes and _belongs_to_user(path, value)):
-                node = nodes[id(value)] = Node(self, path, value)
+        waiting: list[tuple[Node | None, Path, object]] = [(None, (name,), module)]
+        for parent, path, value in waiting:  # it grows meanwhile
+            if value is module or (not node_of(value) and _belongs_to_user(path, value)):
+                node = nodes[id(value)] = Node(self, parent, path, value)
                 self._add(node, is_full=len(waiting) > NODES_MAX and len(path) > 2)
-                waiting += (each for each in _children_of(node) if each[1] is not module)
+                waiting += ((node, *k) for k in _children_of(node) if k[1] is not module)
         small = [k for k in self.opaque if k.checksum and k.checksum.nbytes <= QUICK_BYTES_MAX]
         self.small = small[:QUICK_COUNT_MAX]
+        self.dicts = [each for each in self.holders if ITEM in each.tables]
+        self._loosen(waiting)
+        self._prepare_views()
+
+    def _loosen(self, links: list[tuple[Node | None, Path, object]]) -> None:
+        for node in (*self.opaque, *self.holders):
+            if node.checksum or hasattr(type(node.value), "__del__"):
+                node.loosen()
+        loose = {k.id: k for *_, value in links if (k := node_of(value)) and k.look_up}
+        for holder in {parent for parent, _, value in links if parent and id(value) in loose}:
+            holder.release(loose)
+
+    def _prepare_views(self) -> None:
+        """Prepare a comparison of most nodes together, which runs in C."""
+        self._views: list[Any] = []
+        self._unviewed: list[Node] = []
+        for node in self.holders:
+            kind = type(value := node.value)
+            if (
+                node.look_up
+                or node.has_loose_parts
+                or (not issubclass(kind, _CODE) and kind not in (dict, list, set, tuple))
+            ):
+                self._unviewed.append(node)
+            elif kind in places.COLLECTIONS:
+                self._views.append(value)
+            else:
+                table = value if kind is dict else vars(value)
+                self._views += table, table.values()
+        self._code = [each.value for each in self.functions]
         self._lengths = [*map(len, self._views)]
         self._viewed = [*chain.from_iterable(self._views)]
+        self._defaults = [*chain.from_iterable(map(_DEFAULTS, self._code))]
 
     def __reduce__(self) -> tuple[object, ...]:
         return (bool, ())  # a module that goes by value has no note
@@ -173,26 +275,30 @@ class Note:
         else:
             node.tables = places.tables_of(value)
             self.holders.append(node)
-            self._has_fields |= FIELD in node.tables
-            self._views.append(places.attributes_of(value).values())
-            if ITEM in node.tables:
-                self.dicts.append(value)
-                self._views += dict.keys(value), dict.values(value)
-            elif kind in places.COLLECTIONS:
-                self._views.append(value)
 
-    def may_have_changed(self) -> bool:
-        """Return whether it is worth comparing the `holders` one by one."""
-        return (
-            self._has_fields
-            or [*map(len, self._views)] != self._lengths
-            or not all(map(is_, chain.from_iterable(self._views), self._viewed))
+    def suspects(self, *, is_quick: bool) -> list[Node]:
+        """Return the nodes that are worth comparing one by one."""
+        is_same = [*map(len, self._views)] == self._lengths and all(
+            map(is_, chain.from_iterable(self._views), self._viewed)
         )
+        found = self._unviewed if is_same else self.holders
+        if is_quick:
+            return found
+        if all(map(is_, chain.from_iterable(map(_DEFAULTS, self._code)), self._defaults)):
+            return [*found, *compress(self.functions, map(vars, self._code))]
+        return found + self.functions
 
     def discard(self) -> None:
         """Leave its objects to the next note of a module that is reloaded."""
         for node in (*self.functions, *self.holders, *self.opaque):
-            nodes.pop(id(node.value), None)
+            if nodes.get(node.id) is node:
+                del nodes[node.id]
+
+
+def node_of(value: object) -> Node | None:
+    """Return the node of an object that an import has made."""
+    node = nodes.get(id(value))
+    return node if node and node.value is value else None
 
 
 def note_of(name: str) -> Note | None:
@@ -214,7 +320,7 @@ def altered_ids(notes: Collection[Note], *, is_quick: bool = False) -> set[int]:
         for node in (note.small if is_quick else note.opaque)
         if node.is_altered()
     }
-    found.update(id(k) for note in notes for k in note.dicts if dict.__len__(k) > ITEMS_MAX)
+    found.update(k.id for note in notes for k in note.dicts if _is_long(k.value))
     count = 0
     while count != len(found):
         count = len(found)
@@ -230,8 +336,9 @@ def changes_in(
     return [
         change
         for note in notes
-        if not is_quick or altered or note.may_have_changed()
-        for node in chain(note.holders, () if is_quick else note.functions)
+        for node in (
+            note.holders + note.functions if altered else note.suspects(is_quick=is_quick)
+        )
         if not places.is_frozen(node.value) and id(node.value) not in altered
         for change in node.changes(altered)
     ]
@@ -239,7 +346,7 @@ def changes_in(
 
 def count_as_imported(module: str, names: Collection[str]) -> None:
     """Treat these variables as set by an import, because autoreload has run their lines."""
-    if node := nodes.get(id(sys.modules.get(module))):
+    if node := node_of(sys.modules.get(module)):
         changes = (each for each in node.changes() if each.place[1] in names)
         node.note.set_by_imports.update((each.key, each.value) for each in changes)
 
@@ -249,8 +356,8 @@ def nodes_in(value: object) -> list[Node]:
     found: dict[Node, None] = {}
     waiting = [value]
     for each in waiting:  # it grows meanwhile
-        node = nodes.get(id(each))
-        is_code = issubclass(type(each), (type, FunctionType, ModuleType)) or _wrapped_by(each)
+        node = node_of(each)
+        is_code = issubclass(type(each), _CODE) or _wrapped_by(each)
         if node and node not in found and not is_code:
             found[node] = None
             waiting += (child for _, child in _children_of(node))
@@ -263,9 +370,11 @@ def find(path: Path) -> object:
         __import__(path[0])
     value: object = sys.modules[path[0]]
     for kind, key in path[1:]:
-        node = nodes.get(id(value))
+        node = node_of(value)
         tables = node.tables if node and node.tables else places.tables_of(value)
         value = tables[kind][""][key] if kind == CONTENT else tables[kind][key]
+        if value is Gone:
+            raise LookupError("an earlier call has replaced an object that they refer to")
     return value
 
 
@@ -300,6 +409,16 @@ def _children_of(node: Node) -> list[tuple[Path, object]]:
         for key, value in (enumerate(table[""]) if kind == CONTENT else table.items())
         if type(value) not in _SKIPPED and not node.ignores(kind, key, value)
     ]
+
+
+def _converted(tables: places.Tables, convert: Callable[[object], object]) -> places.Tables:
+    return {
+        kind: {
+            key: (*map(convert, value),) if kind == CONTENT else convert(value)
+            for key, value in table.items()
+        }
+        for kind, table in tables.items()
+    }
 
 
 def _wrapped_by(value: object) -> object:

@@ -34,7 +34,7 @@ from parallelz.serialize.module_state.shipment import (
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.script import script_texts
 from parallelz.system.imports import notes
-from parallelz.system.imports.notes import Change
+from parallelz.system.imports.notes import Change, Gone
 from parallelz.system.imports.places import ALL, ATOMS
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
@@ -67,7 +67,7 @@ class ModuleChanges:
         self._sources = user_modules.current().sources
         self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
         self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
-        self._shipment = Shipment({}, {}, {}, {}, [], [], [])
+        self._shipment = Shipment({}, {}, {}, {}, [], [], [], [])
         self._sent: set[Change] = set()
         self._parts: list[Definition] = []
         self._warnings: dict[str, str] = {}  # by label
@@ -198,7 +198,8 @@ class ModuleChanges:
 
     def _not_made_by_engines(self, changes: list[Change]) -> Iterator[Change]:
         current = (each for each in changes if each.node.note is self._notes.get(each.module))
-        setters = {each: self._setters_of(each) for each in current}
+        alive = (k for k in current if k.value is not Gone and k.node.value is not Gone)
+        setters = {each: self._setters_of(each) for each in alive}
         guards = Code({f for k in setters if type(k.value) is bool for f in setters[k]})
         for change, found in setters.items():
             # A set-up that runs again would append again, perhaps through a helper.
@@ -290,14 +291,19 @@ class ModuleChanges:
             or not all(each.is_by_import for each in note.before)
         }
         assigned = {each.label for each in self._changes} | {*self._warnings}
-        read = {each[:2]: each.value for each in values_in(self._reached)} if unsure else {}
+        read = {each[:2]: each.value for each in values_in(self._reached)}
         for (module, name), value in sorted(read.items()):
             last = name.rpartition(".")[2]
             is_set = f"{module}.{name}" in assigned or last in self._shipment.written
             is_data = not (issubclass(type(value), type | ModuleType) or last.endswith("__"))
-            is_compared = module in unsure and is_data and not is_set
-            is_comparable = is_compared and differing.isdisjoint(notes.nodes_in(value))
-            if is_comparable and (digest := digest_of_variable(module, name)):
+            is_named = module in self._notes and last in self._script_words
+            if is_set or not is_data or not (module in unsure or is_named):
+                continue
+            inside = notes.nodes_in(value)
+            if is_sampled := any(each.checksum and each.checksum.is_sampled for each in inside):
+                self._shipment.sampled.append(f"{module}.{name}")
+            is_compared = (is_sampled or module in unsure) and differing.isdisjoint(inside)
+            if is_compared and (digest := digest_of_variable(module, name)):
                 yield module, name, digest
 
 
