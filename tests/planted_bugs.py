@@ -75,8 +75,8 @@ BUGS = [
     Bug(
         "no task takes an engine that another one's cores need",
         "core/planner",
-        "if left_count >= 0 and count < best_count:",
-        "if count < best_count:",
+        " and left_count >= 0:",
+        ":",
     ),
     Bug("each retry is counted", "core/scheduler", "        batch.retries_left -= 1\n", ""),
     Bug(

@@ -130,13 +130,12 @@ class Rules:
     def _host_retries(self, task_id: TaskId) -> Iterator[str]:
         """A task fails with a lost host only when its `host_retries` are used up."""
         end, count = self._watch.end_of(task_id), len(self._watch.placements[task_id])
-        is_lost = end is not None and end.status == "engine-lost"
-        # Only the error for a lost host or job gives this advice.
-        if (
-            is_lost
-            and count <= self._plans[task_id].host_retries
-            and "retries=" in str(end.error)
-        ):
+        if end is None or end.status != "engine-lost":
+            return
+        # An engine that was given up may have come back, and crashed.
+        is_lost_once = len(self._watch.lost_s.get(end.engine_id, ())) == 1
+        is_with_host = is_lost_once and not self._watch.losses[end.engine_id].is_counted
+        if is_with_host and 0 < count <= self._plans[task_id].host_retries:
             yield f"{task_id} failed with its host after {count} placements"
 
     def _pauses(self, task_id: TaskId, runs: Sequence[Run]) -> Iterator[str]:
