@@ -133,7 +133,9 @@ class _Plan:
         ):
             return self._carried()
         if is_entangled:
-            return self._as_they_are()
+            if shared.nbytes > VALUE_BYTES_MAX:  # `CallPickler` sends large arguments once
+                return self._as_they_are()
+            shared, rows = SharedPickles(), []
         if self._may_inherit() and self._forks_should_copy(shared, rows or self._rows()):
             return self._by_number(shared)
         if not rows:
