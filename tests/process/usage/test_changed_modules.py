@@ -105,6 +105,31 @@ def test_a_change_travels(run, change):
     assert run(f"same(lab.force)\n{change}\nsame(lab.run)", lab=SETTINGS) == []
 
 
+SETTERS = """
+class Settings:
+    def __init__(self): vars(self).update(_values={"on": False}, _on=False)
+class ByItem(Settings):
+    def __getitem__(self, key): return self._values[key]
+    def __setitem__(self, key, value): self._values[key] = value
+class ByAttribute(Settings):
+    def __getattr__(self, key): return self._values.get(key)
+    def __setattr__(self, key, value): self._values[key] = value
+class ByProperty(Settings):
+    @property
+    def on(self): return self._on
+    @on.setter
+    def on(self, value): self._on = value
+items, attributes, properties = ByItem(), ByAttribute(), ByProperty()
+"""
+SWITCHES = ["items['on']", "attributes.on", "properties.on"]
+
+
+@pytest.mark.parametrize("switch", SWITCHES)
+def test_a_change_by_a_setter_travels_if_tasks_only_read(run, switch):
+    lab = f"{SETTERS}def run(x): return {switch}"
+    assert run(f"lab.{switch} = True; same(lab.run)", lab=lab) == []
+
+
 SET_UP = """
 import os, sqlite3, sys, threading, types
 k = 1
@@ -199,6 +224,26 @@ ONCE = {
 def test_workers_do_their_own_one_time_set_up(run, kind):
     script = "lab.run(0); lab.k = 2; same(lab.run); same(lab.run)"
     assert run(script, lab=SET_UP + dedent(ONCE[kind])) == []
+
+
+@pytest.mark.parametrize("switch", SWITCHES)
+def test_workers_set_a_flag_behind_a_setter_themselves(run, switch):
+    set_up = f"def set_up():\n    if not {switch}: prepare(); {switch} = True"
+    script = "lab.run(0); assert each(lab.run) == [(None, 1, 1), (None, 2, 1)]"
+    run(script, lab=SET_UP + SETTERS + set_up)
+
+
+@pytest.mark.parametrize("switch", SWITCHES)
+@pytest.mark.parametrize(
+    "call",
+    [
+        "rc.add_initializer(lab.reset)",
+        'rc[:].execute("import lab; lab.{} = False", block=True)',
+    ],
+)
+def test_what_engines_have_set_by_a_setter_wins(run, switch, call):
+    lab = f"{SETTERS}def run(x): return {switch}\ndef reset(): {switch} = False"
+    run(f"{call.format(switch)}; lab.{switch} = True; assert not any(each(lab.run))", lab=lab)
 
 
 PLAIN = """

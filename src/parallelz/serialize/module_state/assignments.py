@@ -61,6 +61,7 @@ class Code:
         """Return the functions that assign a place, or fill the container that has it."""
         holder, users = change.node.value, self.users_of(change)
         found = [each for each in users if _writes(each, change)]
+        found = [each for each in found if not self._is_unused_setter(each, change)]
         tables = (vars(base) for base in type(holder).__mro__)
         lazy = (table.get(change.names[-1]) for table in tables if change.old is Absent)
         found += (
@@ -72,6 +73,28 @@ class Code:
             found += (k for k in helpers if _may_set_flag(k, change.place[1]))
         return found
 
+    def _is_unused_setter(self, function: FunctionType, change: Change) -> bool:
+        """Return whether only an assignment calls a method, and the code has none that would.
+
+        Code that merely reads an object reaches its setters, too.
+        """
+        name, holder = function.__name__, change.node.value
+        members = (vars(base).get(name) for base in type(holder).__mro__)
+        if any(type(each) is property and each.fset is function for each in members):
+            key = name
+        elif name in ("__setattr__", "__setitem__") and issubclass(type(holder), dict):
+            key = change.place[1]
+        else:
+            return False
+        is_item = name == "__setitem__"
+        keys = {key, ""} if is_item else {key}
+        words = {name, "setdefault", "update"} if is_item else {"setattr", "__setattr__"}
+        others = (facts_of(each.__code__) for each in self.functions if each is not function)
+        return not any(
+            facts.words & words or keys & {assigned for _, assigned in facts.assignments}
+            for facts in others
+        )
+
     def sets(self, change: Change) -> bool:
         """Return whether the code assigns a place, or fills the container that has it."""
         owners = [*change.module.split("."), *change.names]
@@ -80,6 +103,8 @@ class Code:
 
     def may_set(self, change: Change) -> bool:
         """Return whether a function may set a place whose name or key it computes."""
+        if self._may_call_setter(change):
+            return True
         if change.place[0] not in (ATTRIBUTE, FIELD):
             return any(_mutates(each, change) for each in self.users_of(change))
         holder = change.node.value
@@ -90,6 +115,17 @@ class Code:
             or [change.module, *change.names][-2] in facts_of(each.__code__).words
             for word in _BY_COMPUTED_NAME
             for each in self.by_word.get(word, ())
+        )
+
+    def _may_call_setter(self, change: Change) -> bool:
+        """Return whether ``a.k = 1`` in the code may end in ``a._k`` or ``a._values["k"]``."""
+        kind, key = change.place
+        if type(key) is not str:
+            return False
+        targets = {(owner, key.lstrip("_")) for owner in change.names[:-1]}
+        users = self.by_word.get(key, ()) if kind == ITEM else ()
+        return any(each in self._assigned for each in targets) or any(
+            targets & facts_of(each.__code__).assignments for each in users
         )
 
 
