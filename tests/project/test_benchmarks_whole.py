@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from benchmarks import arguments
 from benchmarks.whole import JOBS, QUANTITIES, SCRIPTS_DIR, Cell, compare, main, render
 
 needs_linux = pytest.mark.linux(reason="memory is read from /proc")
@@ -47,7 +48,14 @@ def test_a_script_that_fails_differs_or_hangs_gets_no_figure(tmp_path):
 
 
 def test_each_script_is_a_job():
-    assert {path.stem for path in SCRIPTS_DIR.glob("*.py")} == {*JOBS, "systems"}
+    assert {path.stem for path in SCRIPTS_DIR.glob("*.py")} == {*JOBS, "systems", "with_data"}
+
+
+@needs_linux
+@pytest.mark.extended
+def test_a_map_with_data_agrees_with_its_loop():
+    row = arguments.compare("dictionary", ["loop", "map, copy=False"], 1, 120)
+    assert all(0 < cell.median("call_s") < cell.median("time_s") for cell in row.values())
 
 
 @needs_linux

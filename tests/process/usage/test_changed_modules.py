@@ -226,6 +226,21 @@ def test_workers_do_their_own_one_time_set_up(run, kind):
     assert run(script, lab=SET_UP + dedent(ONCE[kind])) == []
 
 
+def test_a_new_object_that_is_set_up_stays_in_the_program(run):
+    library = """
+        class Library:
+            is_ready = False
+            def start(self):
+                if not self.is_ready: prepare(); self.is_ready = True
+        library = Library()
+        def set_up(): library.start()
+    """
+    script = "lab.library = lab.Library(); lab.run(0); same(lab.run)"
+    (warning,) = run(script, lab=SET_UP + dedent(library))
+    assert "lab.library" in warning
+    assert "Library.is_ready" in warning
+
+
 @pytest.mark.parametrize("switch", SWITCHES)
 def test_workers_set_a_flag_behind_a_setter_themselves(run, switch):
     set_up = f"def set_up():\n    if not {switch}: prepare(); {switch} = True"

@@ -12,7 +12,7 @@ from functools import cached_property
 from types import CellType, FunctionType, ModuleType
 
 from parallelz.serialize.bytecode import GLOBAL, facts_of
-from parallelz.serialize.module_state.reads import values_of
+from parallelz.serialize.module_state.reads import attributes_of, values_of
 from parallelz.system.imports import places
 from parallelz.system.imports.notes import Change
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
@@ -94,6 +94,16 @@ class Code:
             facts.words & words or keys & {assigned for _, assigned in facts.assignments}
             for facts in others
         )
+
+    def set_up_flag_of(self, obj: object) -> str:
+        """Return a true attribute of an object that one of its methods both tests and sets."""
+        for name, value in attributes_of(obj).items():
+            for each in self.by_word.get(name, ()) if value is True else ():
+                facts = facts_of(each.__code__)
+                is_guard = ("self", name) in facts.assignments and name in facts.read_attributes
+                if is_guard and each.__name__ not in _CONSTRUCTORS and _is_method(each, obj):
+                    return name
+        return ""
 
     def sets(self, change: Change) -> bool:
         """Return whether the code assigns a place, or fills the container that has it."""

@@ -19,6 +19,7 @@ from parallelz.serialize.by_value.pickler import (
     pickled_functions,
 )
 from parallelz.serialize.functions.initializers import Nested, nested
+from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.reducers.table import is_copied_generator
 from parallelz.system.imports import notes, places
 from parallelz.system.imports.notes import Change, Note, Path
@@ -80,8 +81,8 @@ class Shipment(NamedTuple):
 class Packer:
     """Pickles changes. Objects that an import has made go by their path, unless `altered`."""
 
-    def __init__(self, altered: Collection[int], modules: Collection[str]) -> None:
-        self._altered, self._modules = altered, modules
+    def __init__(self, altered: Collection[int], modules: Collection[str], tasks: Code) -> None:
+        self._altered, self._modules, self.tasks = altered, modules, tasks
         self._given: dict[Note, set[int]] = {}
 
     def dump(self, changes: Iterable[tuple[Change, Rank]]) -> Nested:
@@ -126,6 +127,10 @@ class _Pickler(ByValuePickler):
             raise TypeError("all workers would draw the same random numbers")
         if type(getattr(type(obj), "__del__", None)) is FunctionType:
             raise TypeError(f"each copy would run {type(obj).__name__}.__del__")
+        if flag := self.packer.tasks.set_up_flag_of(obj):
+            raise TypeError(
+                f"workers might skip a set-up, since {type(obj).__name__}.{flag} is set"
+            )
         return super().reducer_override(obj)
 
 

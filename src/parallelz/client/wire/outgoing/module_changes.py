@@ -104,7 +104,7 @@ class ModuleChanges:
 
     @cached_property
     def _packer(self) -> Packer:
-        return Packer(self._altered, self._notes)
+        return Packer(self._altered, self._notes, self._tasks)
 
     @cached_property
     def _reached(self) -> Reached:
