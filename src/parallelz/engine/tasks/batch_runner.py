@@ -68,11 +68,11 @@ def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
 
 
 def _row_of(defined: DefinedFunction, loaded: Loaded) -> Loaded:
-    """Return the arguments for a plain call that has the number of its row; None for others."""
+    """Return the arguments for a plain call that refers to `Rows`; None for others."""
     if defined.rows is None or type(loaded) is not tuple:
         return None
     since_s = time.perf_counter()
-    row = defined.rows.arguments(PLAIN, loaded)
+    row = defined.rows.arguments(PLAIN, writable_arguments(loaded))
     note_copy(defined, since_s)
     return row
 

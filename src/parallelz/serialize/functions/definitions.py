@@ -297,7 +297,7 @@ class DefinedFunction:
     Attributes
     ----------
     has_parts
-        Whether it has parts: large values for the function or its calls.
+        Whether it has parts: large values for the function or its calls, apart from `rows`.
     expected
         What the client expects, if it caches the results. Known after `resolve`.
     program_seeds
@@ -518,6 +518,7 @@ class DefinedFunction:
             self.rows = Rows(
                 source, _find_part(source.shared)._pickled if source.shared else None
             )
+        self.has_parts = bool(self._parts.keys() - {source.shared})
         self.copies = not source.map_id
         if not self.copies:
             for earlier in [*_with_one_copy]:
