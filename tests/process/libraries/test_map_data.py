@@ -1,10 +1,14 @@
 """Data in the arguments of a map: who pickles it how often, and what ``copy=False`` changes."""
 
 import collections
+import contextlib
 import functools
+import io
 import multiprocessing
 import os
 import random
+import subprocess
+import sys
 import threading
 import time
 from types import SimpleNamespace
@@ -29,6 +33,16 @@ def anywhere(request):
     else:
         with parallelz.using(n=2):
             yield
+
+
+def in_a_script(test):
+    """Run a test in a new program: here, the threads of earlier tests may prevent forks."""
+
+    @functools.wraps(test)
+    def run():
+        subprocess.run([sys.executable, __file__, test.__name__], check=True)
+
+    return needs_forks(run)
 
 
 def new_mesh():
@@ -126,7 +140,7 @@ def test_seeds_cached_results_and_errors_do_not_depend_on_copies(tmp_path):
         quiet_map(draw, frames, range(6), copy=False)
 
 
-@needs_forks
+@in_a_script
 def test_forks_copy_large_items_themselves_but_share_shared_memory():
     def work(mesh, window, slot):
         window += 1
@@ -140,7 +154,7 @@ def test_forks_copy_large_items_themselves_but_share_shared_memory():
     assert sum(each.pickle_count > 0 for each in meshes) <= 2
 
 
-@needs_forks
+@in_a_script
 def test_forks_accept_what_cannot_be_pickled_only_without_copies():
     rows = [[np.ones(1000), None] for _ in range(4)]
     rows[1][1] = threading.local()
@@ -157,15 +171,20 @@ def test_a_shared_generator_still_gets_its_warning(copy):
         quiet_map(lambda rng: rng.random(), [random.Random(1)] * 4, copy=copy)
 
 
-@needs_forks
-def test_slow_copies_are_named_once(monkeypatch, capfd):
+@in_a_script
+def test_slow_copies_are_named_once():
     class Slow:
         def __reduce__(self):
             return list, (map(time.sleep, [0.2]),)
 
-    monkeypatch.setattr(copy_time, "LOST_S_MAX", 0.3)
-    quiet_map(functools.partial(lambda _, k: k, Slow()), NUMBERS)
-    assert capfd.readouterr().err.count("pass copy=False") == 1
+    copy_time.LOST_S_MAX = 0.3
+    with contextlib.redirect_stderr(io.StringIO()) as said:
+        quiet_map(functools.partial(lambda _, k: k, Slow()), NUMBERS)
+    assert said.getvalue().count("pass copy=False") == 1
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]].__wrapped__()
 
 
 def test_without_copies_an_item_that_cannot_travel_is_named():
