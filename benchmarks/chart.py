@@ -20,6 +20,13 @@ SYSTEMS = {  # with name and colour
     "multiprocessing": ("multiprocessing, forked", "#999999"),
     "dask": ("dask", "#cc79a7"),
 }
+WAYS = {  # to map over a graph, with name and colour
+    "loop": ("plain loop", "#444444"),
+    "map": ("map", SYSTEMS["map"][1]),
+    "map, copy=False": ("map, copy=False", SYSTEMS["map"][1]),
+    "joblib": ("joblib", SYSTEMS["joblib"][1]),
+    "multiprocessing": ("multiprocessing", SYSTEMS["multiprocessing"][1]),
+}
 SCRIPTS = {
     "fits": "8,000 curve fits",
     "images": "6 maps over\n400 images",
@@ -78,15 +85,29 @@ def _draw(axes: Axes, title: str, bars: Bars, digits: int) -> None:
         texts = [f"{name}: {k}" if isinstance(k, str) else f"{k:.{digits}f}" for k in cells]
         axes.bar_label(drawn, texts, padding=3, fontsize=8)
     axes.set_yticks(range(len(bars)), bars)
+    _finish(axes, title)
+
+
+def _finish(axes: Axes, title: str) -> None:
     axes.invert_yaxis()
     axes.margins(x=0.12)
     axes.set(title=title, xlabel="seconds on two cores; shorter is better")
     axes.spines[["top", "right"]].set_visible(False)
 
 
+def _draw_graph_job(axes: Axes) -> None:
+    row = recorded("arguments")["graph"]
+    names, colours = zip(*WAYS.values(), strict=True)
+    times_s = [median(row[way]["samples"], "call_s") for way in WAYS]
+    axes.bar_label(axes.barh(names, times_s, color=colours), fmt="%.1f", padding=3, fontsize=8)
+    _finish(axes, "One map, with a graph in a partial")
+
+
 def main() -> None:
-    figure = Figure(figsize=(10, 4.8), layout="constrained")
-    left, right = figure.subplots(1, 2, width_ratios=(3, 2))
+    figure = Figure(figsize=(10, 5.6), layout="constrained")
+    panels = figure.subplot_mosaic("AB;AC", width_ratios=(3, 2), height_ratios=(2, 1))
+    left, right = panels["A"], panels["B"]
+    _draw_graph_job(panels["C"])
     _draw(left, "A whole script, from start to exit", _whole_scripts(), digits=1)
     _draw(right, "A notebook's cell, run again", _repeated_cells(), digits=2)
     handles, names = left.get_legend_handles_labels()
