@@ -100,7 +100,7 @@ def _draw_graph_job(axes: Axes) -> None:
     names, colours = zip(*WAYS.values(), strict=True)
     times_s = [median(row[way]["samples"], "call_s") for way in WAYS]
     axes.bar_label(axes.barh(names, times_s, color=colours), fmt="%.1f", padding=3, fontsize=8)
-    _finish(axes, "One map, with a graph in a partial")
+    _finish(axes, "A graph in a partial")
 
 
 def main() -> None:
