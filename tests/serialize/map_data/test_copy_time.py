@@ -9,7 +9,7 @@ from parallelz.serialize.map_data import copy_time
 
 @pytest.mark.parametrize(
     ("copies_s", "work_s", "shares"),
-    [([3] * 9, 1, [0.75]), ([1] * 99, 2, []), ([1] * 5, 0, []), ([60, 0, 0], 1, [])],
+    [([3] * 9, 1, [0.75]), ([1] * 99, 2, []), ([1] * 3, 0, []), ([60, 0, 0], 1, [])],
     ids=["slow copies", "mostly computes", "little is lost", "the first one imports"],
 )
 def test_the_share_is_reported_once(monkeypatch, copies_s, work_s, shares):

@@ -7,7 +7,8 @@ import time
 
 from parallelz.system.output import footer, streams
 
-LOST_S_MAX = 5.0
+LOST_S_MAX = 3.0
+"""A map has lost more by then, because its start and freeing the copies are not measured."""
 
 
 class CopyTime:
