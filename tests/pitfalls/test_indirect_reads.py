@@ -79,7 +79,7 @@ def warnings_of(tmp_path, monkeypatch):
 
         def send(f, items):
             linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
-            changes = ModuleChanges(f, [items], linter.modules.on_engines())
+            changes = ModuleChanges(f, [items], linter)
             with defining_for_loop(None if are_forks else changes):
                 Definitions(list, linter=linter).of(f)
             linter.check_calls("f", [(PLAIN, (item,), {}) for item in items])
@@ -113,6 +113,7 @@ def warnings_of(tmp_path, monkeypatch):
         "box = types.SimpleNamespace(all=[model]); f = lambda _: box.all[0].predict()",
         "f, items = lambda model: model.predict(), [model]",
         "f, items = lambda model: model.predict(), iter([model])",
+        "f, items = lambda model: model.predict(), np.array([model])",
         "f, items = lambda solve: solve(), [models.other, models.run]",
         "f, items = lambda solve: solve(), [models.Callable()]",
         "f, items = np.sum, [models.Array(1)]",
@@ -132,6 +133,9 @@ def test_a_setting_that_cannot_travel_is_warned_of_once(warnings_of, script):
         "f = lambda _: models.other()",
         "f, items = lambda model: model.start, [model]",
         "f, items = lambda row: row[0], [[config.rate]]",
+        "f, items = abs, iter([1])",
+        "f, items = abs, np.arange(3)",
+        "f, items = lambda model: model.start, iter([model])",
     ],
 )
 def test_code_that_only_the_program_runs_does_not_count(warnings_of, script):

@@ -155,7 +155,11 @@ class Linter:
         texts = findings_of(lambda: check([] if is_lazy else some_rows_of(lists)))
         _warn(dict.fromkeys(texts))
         if is_lazy and not texts:
-            self._awaiting_rows[check.func] = check
+            self.check_next_rows(check)
+
+    def check_next_rows(self, check: RowCheck) -> None:
+        """Run a check on the arguments of the calls that are submitted next."""
+        self._awaiting_rows[check.func] = check
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float

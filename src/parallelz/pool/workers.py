@@ -65,7 +65,7 @@ class Workers(NamedTuple):
             return None
         from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 
-        return ModuleChanges(f, sequences, self.connection.linter.modules.on_engines())
+        return ModuleChanges(f, sequences, self.connection.linter)
 
     def function_for(self, f: Callable[..., object]) -> Callable[..., object]:
         """Return the function with the parts of the script that it may look up."""

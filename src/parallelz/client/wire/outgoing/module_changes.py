@@ -9,12 +9,13 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from types import FunctionType, ModuleType
 
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.ids import Digest, digest_of
-from parallelz.pitfalls.linter import some_rows_of
+from parallelz.pitfalls.linter import Linter, some_rows_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.bytecode import facts_of
@@ -49,28 +50,23 @@ Ranked = list[tuple[Change, Rank]]
 
 
 class ModuleChanges:
-    """The changes to the user's modules, as they concern one map.
-
-    Parameters
-    ----------
-    on_engines
-        The code that the client has sent in initializers and other calls.
-    """
+    """The changes to the user's modules, as they concern one map."""
 
     def __init__(
         self,
         function: Callable[..., object],
         sequences: Sequence[Iterable[object]],
-        on_engines: Code,
+        linter: Linter,
     ) -> None:
-        self._function, self._sequences, self._on_engines = function, sequences, on_engines
+        self._function, self._sequences, self._linter = function, sequences, linter
+        self._on_engines = linter.modules.on_engines()
         self._sources = user_modules.current().sources
         self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
-        self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
+        self._is_lazy = not are_in_memory(sequences)
         self._shipment = Shipment({}, {}, {}, {}, [], [], [], [])
         self._sent: set[Change] = set()
         self._parts: list[Definition] = []
-        self._warnings: dict[str, str] = {}  # by label
+        self._withheld: dict[str, tuple[Change, str]] = {}  # by label, with the reason
         self._dumps: dict[tuple[object, ...], tuple[Digest, Nested]] = {}
 
     def added_to(self, definition: Definition) -> Definition:
@@ -90,9 +86,7 @@ class ModuleChanges:
 
     def is_read(self, change: Change) -> bool:
         """Return whether the map's code names what has changed."""
-        code, name = self._tasks, change.names[-1]
-        is_implicit = name.endswith("__") or not issubclass(type(change.node.value), type)
-        return bool(code.users_of(change)) or (is_implicit and change.names[0] in code.by_word)
+        return _is_read(change, self._tasks)
 
     @cached_property
     def _altered(self) -> set[int]:
@@ -144,12 +138,17 @@ class ModuleChanges:
         shipment.written.extend(sorted({*chain(*written)}))
         unsent = [each for each in self._changes if each not in self._sent]
         patches = (k for k in unsent if type(k.old) is FunctionType and not k.is_by_import)
-        shipment.lost_patches.extend(k.label for k in patches if k.label in self._warnings)
+        shipment.lost_patches.extend(k.label for k in patches if k.label in self._withheld)
         for module, name, digest in self._expected({each.node for each in unsent}):
             shipment.expected.setdefault(module, {})[name] = digest
-        for label, reason in self._warnings.items():
-            text = f"your program has changed {label}, but the workers keep their own value"
-            warn_user(f"{text}, because {reason}", CorrectnessWarning)
+        unread = []
+        for change, reason in self._withheld.values():
+            if self.is_read(change):
+                warn_user(_warning(change, reason), CorrectnessWarning)
+            else:
+                unread.append((change, reason))
+        if unread:
+            self._linter.check_next_rows(partial(_check_items, self._function, unread))
 
     def _moment(self, changes: list[Change]) -> Moment:
         """Add the edits for one state of the program to the shipment."""
@@ -183,14 +182,14 @@ class ModuleChanges:
                 ranked[:] = [each for each in ranked if not errors[each[0]]]
                 for change in filter(errors.get, errors):
                     failed[change.node] = label
-                    self._warn(change, f"it cannot be sent ({errors[change]})")
+                    self._withhold(change, f"it cannot be sent ({errors[change]})")
             sent += ranked
             own = (each for each, _ in ranked if not each.is_by_import)
             if changes is self._changes and any(map(self._may_matter, own)):
                 self._shipment.versions[label] = self._dump(ranked)[0]
         for change, rank in sent:
             if change.node in failed and type(change.value) is bool:  # such as `is_open`
-                self._warn(
+                self._withhold(
                     change, f"it may belong to {failed[change.node]}, which cannot be sent"
                 )
             else:
@@ -207,7 +206,7 @@ class ModuleChanges:
             if functions := found or (guards.users_of(change) if is_list else []):
                 if self._may_be_chosen(change, functions):
                     reason = f"{functions[0].__qualname__} may set it there, too"
-                    self._warn(change, reason)
+                    self._withhold(change, reason)
             elif change.is_by_import or not self._on_engines.sets(change):
                 yield change
 
@@ -259,11 +258,10 @@ class ModuleChanges:
         """Return whether the map reads a change, or items that are not known yet may."""
         return self.is_read(change) or (self._is_lazy and bool(self._others[change.names[-1]]))
 
-    def _warn(self, change: Change, reason: str) -> None:
+    def _withhold(self, change: Change, reason: str) -> None:
         is_missing = not (change.is_by_import or goes_by_value(change.module))
-        if is_missing and change.label not in self._warnings and self._may_matter(change):
-            remedy = "If they need yours, set it inside the function that you map"
-            self._warnings[change.label] = f"{reason}. {remedy}"
+        if is_missing and change.label not in self._withheld and self._may_matter(change):
+            self._withheld[change.label] = change, reason
 
     def _dump(self, ranked: Ranked) -> tuple[Digest, Nested]:
         key = tuple((each.key, id(each.value), rank) for each, rank in ranked)
@@ -290,7 +288,7 @@ class ModuleChanges:
             or note.before is None
             or not all(each.is_by_import for each in note.before)
         }
-        assigned = {each.label for each in self._changes} | {*self._warnings}
+        assigned = {each.label for each in self._changes} | {*self._withheld}
         read = {each[:2]: each.value for each in values_in(self._reached)}
         for (module, name), value in sorted(read.items()):
             last = name.rpartition(".")[2]
@@ -305,6 +303,27 @@ class ModuleChanges:
             is_compared = (is_sampled or module in unsure) and differing.isdisjoint(inside)
             if is_compared and (digest := digest_of_variable(module, name)):
                 yield module, name, digest
+
+
+def _is_read(change: Change, code: Code) -> bool:
+    name = change.names[-1]
+    is_implicit = name.endswith("__") or not issubclass(type(change.node.value), type)
+    return bool(code.users_of(change)) or (is_implicit and change.names[0] in code.by_word)
+
+
+def _check_items(
+    function: object, withheld: list[tuple[Change, str]], rows: Iterable[Iterable[object]]
+) -> Iterator[str]:
+    """Yield warnings of the withheld changes that the first items of a lazy map lead to."""
+    code = Code(Reached([function, *chain(*rows)]).functions)
+    return (_warning(change, reason) for change, reason in withheld if _is_read(change, code))
+
+
+def _warning(change: Change, reason: str) -> str:
+    return (
+        f"your program has changed {change.label}, but the workers keep their own value,"
+        f" because {reason}. If they need yours, set it inside the function that you map"
+    )
 
 
 def _reads(function: FunctionType, name: str) -> bool:
