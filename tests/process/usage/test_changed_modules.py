@@ -382,10 +382,22 @@ def test_a_modules_warning_points_at_its_importer(run):
     assert run(script, lab="", late="import warnings; warnings.warn('old', stacklevel=2)") == []
 
 
-def test_a_small_change_to_a_large_array_is_warned_of(run):
+def test_a_small_change_to_a_large_array_is_seen(run):
     lab = "import numpy as np\ngrid = np.zeros(2_200_000)\ndef run(x): return grid[x]"
-    assert "another value of lab.grid" in run("lab.grid[1] = 5; each(lab.run)", lab=lab)[0]
-    assert run("lab.grid += 1; same(lab.run)") == []
+    assert run("lab.grid[1] = 5; same(lab.run)", lab=lab) == []
+    (text,) = run("rc[0].apply_sync(lab.run, 1)")
+    assert "lab.grid is as the import sets it" in text
+
+
+def test_a_context_variable_that_the_program_has_set_is_warned_of(run):
+    lab = """
+        import contextvars
+        rate = contextvars.ContextVar("rate", default=1)
+        def run(x): return rate.get() * x
+    """
+    assert run("same(lab.run)", lab=lab) == []
+    (text,) = run("lab.rate.set(2); each(lab.run)")
+    assert "changed lab.rate, but" in text
 
 
 def test_modules_that_are_older_than_parallelz(tmp_path):

@@ -223,12 +223,12 @@ class ModuleState:
         """Check a module whose import here may not have matched the program's."""
         self._compared.add(name)
         moment = shipment.moments.get(name)
-        is_matching = moment == self._imported_at.get(sys.modules[name], {})
+        if moment == self._imported_at.get(sys.modules[name], {}):
+            return
         changed = [f"{each.label}." for each in (self._own | self._left).values()]
         labels = [
             f"{name}.{variable}"
             for variable, digest in shipment.expected[name].items()
-            if not is_matching or f"{name}.{variable}" in shipment.sampled
             if not any(each.startswith(f"{name}.{variable}.") for each in changed)
             if digest_of_variable(name, variable) != digest
         ]
@@ -238,8 +238,6 @@ class ModuleState:
                 if moment is None
                 else f"They imported {name} with other settings; restart them"
             )
-            if is_matching:
-                remedy = "After you change a large array in place, assign a copy of it"
             self._warn(
                 f"workers have another value of {', '.join(labels)} than your program. {remedy}"
             )

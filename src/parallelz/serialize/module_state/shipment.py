@@ -62,8 +62,6 @@ class Shipment(NamedTuple):
         Digests of the changed variables that the map reads.
     words, written
         The names that the map's code uses, and those that it assigns or fills.
-    sampled
-        Those of the expected variables that have arrays too large to be watched.
     lost_patches
         The functions that the map calls, and whose replacements do not travel.
     """
@@ -75,7 +73,6 @@ class Shipment(NamedTuple):
     words: list[str]
     written: list[str]
     lost_patches: list[str]
-    sampled: list[str]
 
 
 class Packer:

@@ -6,6 +6,7 @@ import mmap
 import pickle
 import sys
 import zlib
+from contextvars import ContextVar
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -23,8 +24,6 @@ _UNREAD_PACKAGES = (
 )
 """Their objects belong to one process or device."""
 
-ARRAY_BYTES_MAX = 16 * 2**20  # of a larger array, only a sample is read
-_SAMPLE_LENGTH = 1021
 _PIECE_LENGTH = 2**16
 
 
@@ -35,13 +34,10 @@ class Checksum:
     ----------
     value
         None if the object cannot be read.
-    is_sampled
-        Whether it may miss a change to a small part of a large array.
     """
 
     def __init__(self, target: object) -> None:
         self._sum = self.nbytes = 0
-        self.is_sampled = False
         self.value = self._sum if has_dumped(_Reader(self), target) else None
 
     def write(self, data: bytes | pickle.PickleBuffer) -> None:
@@ -69,6 +65,8 @@ class _Reader(pickle.Pickler):
         if any("__class__" in vars(base) for base in kind.__mro__[:-1]):
             return id, ()  # a lazy proxy, which pickling would evaluate too early
         try:
+            if kind is ContextVar:
+                return id, (obj.get(),)
             if issubclass(kind, self._tensor):
                 return id, (obj.detach().numpy(),)
             if issubclass(kind, self._array) and not obj.dtype.hasobject:
@@ -89,10 +87,6 @@ class _Reader(pickle.Pickler):
             owner = owner.obj if type(owner) is memoryview else getattr(owner, "base", None)
         if root.nbytes < array.nbytes:  # a broadcast or a sliding window repeats its data
             array = root
-        if array.nbytes > ARRAY_BYTES_MAX:
-            self._checksum.is_sampled, numpy = True, sys.modules["numpy"]
-            indices = numpy.linspace(0, array.size - 1, _SAMPLE_LENGTH).astype("int64")
-            array = numpy.asarray(array).flat[indices]
         flags = ["external_loop", "buffered", "zerosize_ok"]
         for piece in sys.modules["numpy"].nditer(array, flags, buffersize=_PIECE_LENGTH):
             self._checksum.write(piece.tobytes())

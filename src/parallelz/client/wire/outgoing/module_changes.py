@@ -63,7 +63,7 @@ class ModuleChanges:
         self._sources = user_modules.current().sources
         self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
         self._is_lazy = not are_in_memory(sequences)
-        self._shipment = Shipment({}, {}, {}, {}, [], [], [], [])
+        self._shipment = Shipment({}, {}, {}, {}, [], [], [])
         self._sent: set[Change] = set()
         self._parts: list[Definition] = []
         self._withheld: dict[str, tuple[Change, str]] = {}  # by label, with the reason
@@ -294,13 +294,9 @@ class ModuleChanges:
             last = name.rpartition(".")[2]
             is_set = f"{module}.{name}" in assigned or last in self._shipment.written
             is_data = not (issubclass(type(value), type | ModuleType) or last.endswith("__"))
-            is_named = module in self._notes and last in self._script_words
-            if is_set or not is_data or not (module in unsure or is_named):
+            if is_set or not is_data or module not in unsure:
                 continue
-            inside = notes.nodes_in(value)
-            if is_sampled := any(each.checksum and each.checksum.is_sampled for each in inside):
-                self._shipment.sampled.append(f"{module}.{name}")
-            is_compared = (is_sampled or module in unsure) and differing.isdisjoint(inside)
+            is_compared = differing.isdisjoint(notes.nodes_in(value))
             if is_compared and (digest := digest_of_variable(module, name)):
                 yield module, name, digest
 
