@@ -68,6 +68,22 @@ def new_mesh():
     return mesh
 
 
+@pytest.mark.parametrize("copy", [True, False])
+def test_items_with_shared_values_can_be_resubmitted_on_another_cluster(tmp_path, copy):
+    shared = new_mesh(), np.arange(1e4)
+    items = [(*shared, k) for k in NUMBERS]
+
+    def add(item):
+        mesh, row, k = item
+        return mesh.cells[k][0] + row[k]
+
+    with parallelz.Cluster(n=1, profile_dir=tmp_path) as rc, parallelz.using(rc):
+        quiet_map(add, items, n=1, chunksize=1, copy=copy)
+        ids = rc.hub_history()
+    with parallelz.Cluster(n=1, profile_dir=tmp_path) as rc:
+        assert rc.resubmit(ids).get() == [2 * k for k in NUMBERS]
+
+
 @pytest.mark.usefixtures("anywhere")
 def test_a_shared_object_is_pickled_a_few_times_but_each_task_has_its_own(tmp_path):
     def shrink(mesh, pair, row):

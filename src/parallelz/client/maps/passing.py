@@ -166,14 +166,14 @@ class _Plan:
         return self._with_source(self._source._replace(is_carried=True)), [self._numbers]
 
     def _with_source(self, source: RowSource, shared: SharedPickles | None = None) -> Fixed:
-        definition, part = self._fixed.definition, None
+        definition, pickles = self._fixed.definition, None
         if shared and shared.values:
-            part = define("data", shared.joined())
+            pickles = shared.joined()
             definition = self._definitions.with_classes(definition, shared.classes)
             call = (PLAIN, (*shared.values,), dict[str, object]())
             self._definitions.versions.note_arguments(definition.name, call)
             self._connection.linter.check_unsent(definition.name, [call], 2, self._function)
-        return self._fixed._replace(definition=with_rows(definition, source, part))
+        return self._fixed._replace(definition=with_rows(definition, source, pickles))
 
     @cached_property
     def _fixed(self) -> Fixed:

@@ -39,7 +39,7 @@ from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, l
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.functions.initializers import WithSteps
+from parallelz.serialize.functions.initializers import WithSteps, nested
 from parallelz.serialize.functions.object_graph import Graph
 from parallelz.serialize.map_data.copy_time import CopyTime
 from parallelz.serialize.map_data.rows import Rows, RowSource
@@ -185,13 +185,14 @@ def with_program_seeds(definition: Definition, modules: Sequence[str]) -> Defini
     return _wrapped(definition, partial(_WithProgramSeeds, modules), definition.parts)
 
 
-def with_rows(
-    definition: Definition, source: RowSource, shared: Definition | None
-) -> Definition:
+def with_rows(definition: Definition, source: RowSource, shared: Payload | None) -> Definition:
     """Return the definition of the same function, with what its calls refer to."""
     parts = definition.parts
-    if shared is not None:
-        source, parts = source._replace(shared=shared.digest), (*parts, shared)
+    if shared is not None and shared.nbytes > VALUE_BYTES_MAX:
+        part = define("data", shared)
+        source, parts = source._replace(shared=part.digest), (*parts, part)
+    elif shared is not None:  # for `resubmit`: the history keeps no function with parts
+        source = source._replace(shared=nested(shared))
     return _wrapped(definition, partial(_WithRows, source), parts)
 
 
@@ -514,11 +515,13 @@ class DefinedFunction:
         return Payload(loaded.data, loaded.buffers)
 
     def _take_rows(self, source: RowSource) -> None:
-        if source.columns or source.is_carried or source.shared:
-            self.rows = Rows(
-                source, _find_part(source.shared)._pickled if source.shared else None
-            )
-        self.has_parts = bool(self._parts.keys() - {source.shared})
+        if isinstance(source.shared, tuple):
+            self.rows = Rows(source, Payload(*source.shared))
+        elif source.shared:
+            self.rows = Rows(source, _find_part(source.shared)._pickled)
+        elif source.columns or source.is_carried:
+            self.rows = Rows(source, None)
+        self.has_parts = any(each != source.shared for each in self._parts)
         self.copies = not source.map_id
         if not self.copies:
             for earlier in [*_with_one_copy]:

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from parallelz.ids import Digest
+from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.map_data.copying import Row, copied
 from parallelz.serialize.map_data.shared_values import (
     SharedLoader,
@@ -30,7 +31,7 @@ class RowSource(NamedTuple):
     is_carried
         The same, but the function is a `partial` whose first argument has the sequences.
     shared
-        The part that has the shared values.
+        The pickles of the shared values; if they are large, the digest of their part.
     shared_ids
         The ids of these values in `columns`.
     """
@@ -38,12 +39,12 @@ class RowSource(NamedTuple):
     map_id: str = ""
     columns: Sequence[Any] = ()
     is_carried: bool = False
-    shared: Digest | None = None
+    shared: Nested | Digest | None = None
     shared_ids: Sequence[int] = ()
 
 
 class Rows:
-    """The rows of one map; `shared` is the payload of the part that `source` names."""
+    """The rows of one map; `shared` is the payload that `source` has or names."""
 
     def __init__(self, source: RowSource, shared: Payload | None) -> None:
         self.copies = not source.map_id
