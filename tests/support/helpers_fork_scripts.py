@@ -216,6 +216,17 @@ WRITES = {
         """,
         forks=Warns("atexit handler, which has deleted files.*Pool"),
     ),
+    "warnings_in_a_loop_of_maps": Row(
+        """
+        import warnings
+        each(abs, [1, 2])  # its imports may add filters
+        with warnings.catch_warnings(record=True, action="default") as shown:
+            for _ in range(3):
+                warnings.warn("once")
+                each(abs, [1, 2])
+        result = len(shown)
+        """
+    ),
     "file_that_became_read_only": Row(
         """
         import ctypes

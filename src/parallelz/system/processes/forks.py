@@ -154,10 +154,7 @@ def fork_program(
     """
     wait_for_imports()
     flush_streams()  # or both processes would write what is buffered
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # about threads
-        pid = fork()
-    if pid:
+    if pid := _fork_quietly():
         return pid
     code = 1
     try:
@@ -185,6 +182,21 @@ def fork_program(
         os._exit(code)
 
 
+def _fork_quietly() -> int:
+    """Fork without Python's warning about threads.
+
+    After `warnings.catch_warnings`, the program would show each of its warnings once more.
+    """
+    filters: Any = warnings.filters
+    ignored = ("ignore", re.compile(".* is multi-threaded"), DeprecationWarning, None, 0)
+    filters.insert(0, ignored)
+    try:
+        return fork()
+    finally:
+        with contextlib.suppress(ValueError):  # a hook or thread has reset the filters
+            filters.remove(ignored)
+
+
 def own_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame and its callers, without those that a fork inherits from the program."""
     while frame is not None and frame.f_code is not fork_program.__code__:
@@ -198,8 +210,7 @@ def call_in_fork(run: Callable[[], object]) -> bool:
     If the system refuses another process, this one calls the function.
     """
     try:
-        with warnings.catch_warnings(action="ignore"):  # about threads
-            pid = fork()
+        pid = _fork_quietly()
     except OSError:
         run()
         return True
