@@ -38,6 +38,13 @@ def test_a_map_begins_without_a_host_that_never_answers(on, monkeypatch):
             assert parallelz.map(abs, [-1, -2], cluster_options=options) == [1, 2]
 
 
+def test_a_spare_host_replaces_one_that_never_answers(on):
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        options = on(f"127.0.0.1:{mute.getsockname()[1]}", "there")
+        with pytest.warns(parallelz.ClusterWarning, match=r"hosts: 127\.0\.0\.1.*timed out"):
+            assert parallelz.map(abs, [-1, -2], n=1, cluster_options=options) == [1, 2]
+
+
 def test_a_map_raises_if_no_host_is_left(on):
     with pytest.raises(parallelz.ClusterError, match="Connection refused"):
         parallelz.map(abs, [-1], cluster_options=on("down"))

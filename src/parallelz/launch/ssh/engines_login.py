@@ -62,6 +62,7 @@ SEARCHED_BYTES = 65536  # how much output of a host is searched for the line abo
 LAST_LINES_COUNT = 12  # a failed `module load` explains itself at length
 END_MARGIN_S = 1.0  # the logins themselves are ended this long before the grace period is over
 END_SHARE = 0.8  # share of the grace period, if the margin would leave less
+ANSWER_TIMEOUT_S = 20  # for a host that a spare one can replace, well within `engine_timeout`
 
 
 class Login(NamedTuple):
@@ -142,6 +143,8 @@ class EnginesKeeper:
     def _start(self, host: HostEngines) -> None:
         server = server_of(self._options, host.host)
         options: list[str] = []
+        if self._spares and server.configuration().get("connecttimeout", "none") == "none":
+            options.append(f"-oConnectTimeout={ANSWER_TIMEOUT_S}")
         info = self._info
         socket_path = ""
         if self._options.tunnel:
