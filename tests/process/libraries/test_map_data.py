@@ -68,10 +68,10 @@ def new_mesh():
     return mesh
 
 
-@pytest.mark.parametrize("copy", [True, False])
-def test_items_with_shared_values_can_be_resubmitted_on_another_cluster(tmp_path, copy):
-    shared = new_mesh(), np.arange(1e4)
-    items = [(*shared, k) for k in NUMBERS]
+@pytest.mark.parametrize(("length", "copy"), [(1e4, True), (1e4, False), (1e5, True)])
+def test_items_with_shared_values_can_be_resubmitted_later(tmp_path, length, copy):
+    mesh, rows = new_mesh(), [np.arange(length), np.arange(length)]
+    items = [(mesh, rows[k % 2], k) for k in NUMBERS]
 
     def add(item):
         mesh, row, k = item

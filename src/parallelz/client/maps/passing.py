@@ -138,7 +138,7 @@ class _Plan:
             shared, rows = SharedPickles(), []
         if self._may_inherit() and self._forks_should_copy(shared, rows or self._rows()):
             return self._by_number(shared)
-        if not rows:
+        if not rows or self._history_needs_whole(shared, rows):
             return self._as_they_are()
         return self._with_source(self._source, shared), [*zip(*rows, strict=True)]
 
@@ -271,6 +271,18 @@ class _Plan:
         is_large = rest.size.nbytes >= SMALL_BYTES_MAX * len(self._sample)
         return is_large and not self._overlaps_function(rows)
 
+    def _history_needs_whole(self, shared: SharedPickles, rows: list[Row]) -> bool:
+        """Return whether the history keeps these values in the items, but not all in one."""
+        if self._heritage or not self._copies:
+            return False
+        from parallelz.store.record import RECORD_BYTES_MAX, keeps  # slow to import
+
+        together_bytes = self._fixed.definition.payload.nbytes + shared.nbytes
+        if keeps(together_bytes) or not keeps(max(shared.sizes)):
+            return False
+        numbers = chain.from_iterable(map(_shared_numbers_in, rows))
+        return sum(shared.sizes[number] for number in numbers) <= RECORD_BYTES_MAX
+
     # -- references that must stay ---------------------------------------------------------
 
     def _overlaps_function(self, rows: Iterable[Row]) -> bool:
@@ -320,8 +332,9 @@ def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
         for number, members in enumerate(shared.members)
         if any(counts[key] > 1 and by_name(each) is None for key, each in members.items())
     }
-    for row in rows:
-        values = chain(row, *map(fields_of, row))
-        if len(overlapping & {k.number for k in values if type(k) is SharedValue}) > 1:
-            return True
-    return False
+    return any(len(overlapping & _shared_numbers_in(row)) > 1 for row in rows)
+
+
+def _shared_numbers_in(row: Row) -> set[int]:
+    values = chain(row, *map(fields_of, row))
+    return {each.number for each in values if type(each) is SharedValue}

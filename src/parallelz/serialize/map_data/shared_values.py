@@ -126,7 +126,7 @@ class SharedPickles:
     ----------
     placeholders
         By the ids of the values.
-    members
+    members, sizes
         Those of each value.
     classes
         The classes of the program that the pickles need.
@@ -136,6 +136,7 @@ class SharedPickles:
         self.values: list[object] = []
         self.placeholders: dict[int, SharedValue] = {}
         self.members: list[Members] = []
+        self.sizes: list[int] = []
         self.classes: Classes = {}
         self.nbytes = 0
         self._index: list[_Entry] = []
@@ -150,6 +151,7 @@ class SharedPickles:
             self.placeholders[id(value)] = SharedValue(len(self.values))
             self.values.append(value)
             self.members.append(members_in(memo))
+            self.sizes.append(pickled.nbytes)
             place = slice(len(self._buffers), len(self._buffers) + len(pickled.buffers))
             is_small = pickled.nbytes <= VALUE_BYTES_MAX
             self._index.append(_Entry(pickled.data, place, is_small and is_plain(value)))
