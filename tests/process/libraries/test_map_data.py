@@ -68,6 +68,24 @@ def new_mesh():
     return mesh
 
 
+@pytest.mark.linux(reason="only Linux shows the mappings")
+def test_workers_map_the_arrays_of_a_partial_from_one_place():
+    def add(ones, twos, k):
+        ones[0] += twos[k]
+        with open("/proc/self/maps") as maps:
+            rows = [line.split() for line in maps]
+        *_, row = (each for each in rows if int(each[0].split("-")[0], 16) <= ones.ctypes.data)
+        return ones[0], int(row[4])
+
+    length = 300_000
+    work = functools.partial(add, np.ones(length), np.full(length, 2.0))
+    with parallelz.Cluster(n=2, store="none") as rc, parallelz.using(rc):
+        rc.add_initializer(len, np.zeros(length))
+        ((total, inode),) = {*quiet_map(work, NUMBERS, chunksize=1, seed=1)}
+    assert total == 3
+    assert inode
+
+
 @pytest.mark.parametrize(("length", "copy"), [(1e4, True), (1e4, False), (1e5, True)])
 def test_items_with_shared_values_can_be_resubmitted_later(tmp_path, length, copy):
     mesh, rows = new_mesh(), [np.arange(length), np.arange(length)]

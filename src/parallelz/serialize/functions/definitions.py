@@ -30,7 +30,14 @@ import msgspec
 
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, digest_of
-from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, view_of
+from parallelz.protocol.buffers import (
+    Buffer,
+    SharedBuffer,
+    for_many_readers,
+    own_views_of,
+    size_of,
+    view_of,
+)
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import data_carried_by, may_change, members_of
@@ -385,6 +392,7 @@ class DefinedFunction:
             self._place_shipment(setups)
         self._present = self._globals
         if self._pickled is not None:
+            self._pickled = _copied_on_write(self._pickled)
             self._load(self._pickled, setups, is_function=True)
         elif self._again is not None:
             self._load_again(self._again)
@@ -449,14 +457,15 @@ class DefinedFunction:
             # A definition that may be unpickled again must not modify its buffers.
             loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
             while (inner := self._unwrap(loaded)) is not None:
-                self._pickled = pickled = inner
+                self._pickled = pickled = _still_shared(inner, pickled)
                 if setups is not None and setups.carried is not self._steps:
                     setups.use(self._steps)
                 loaded = payload.load(*pickled)
             if type(loaded) is _WithModules:
                 self._modules = cast("Modules", loaded.modules)
                 importable.use(self._modules)
-                self._inner = pickled = Payload(loaded.data, loaded.buffers)
+                inner = Payload(loaded.data, loaded.buffers)
+                self._inner = pickled = _still_shared(inner, pickled)
                 self._modules.functions.add(self)
                 self._place_shipment(setups)
                 loaded = payload.load(*self._inner)
@@ -479,9 +488,7 @@ class DefinedFunction:
         self, loaded: object, pickled: Payload, wrapped: Copyable | None
     ) -> None:
         """Keep what `_load_again` needs to give each further task its own function."""
-        if pickled.nbytes > VALUE_BYTES_MAX:  # a task copies only the pages that it writes
-            pickled = Payload(pickled.data, for_many_readers(pickled.buffers))
-        self._again = pickled
+        self._again = _copied_on_write(pickled)
         self._carries_globals = _overlaps(loaded, self._globals.injected.values())
         namespace = self._injected_globals.namespace
         if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
@@ -551,6 +558,23 @@ class DefinedFunction:
         finally:
             use_injected_globals(before[0])
             injected_globals.collected, _parts = before[1:]
+
+
+def _copied_on_write(pickled: Payload) -> Payload:
+    """Return a large payload in a form of which each load copies only the written pages."""
+    is_large = pickled.nbytes > VALUE_BYTES_MAX
+    return Payload(pickled.data, for_many_readers(pickled.buffers)) if is_large else pickled
+
+
+def _still_shared(inner: Payload, wrapper: Payload) -> Payload:
+    """Return a wrapper's content with its shared memory, which unpickling turns into views.
+
+    The content is the last field of every wrapper, so it has the last frames.
+    """
+    frames = wrapper.buffers[len(wrapper.buffers) - len(inner.buffers) :]
+    sizes = [each.nbytes for each in frames if isinstance(each, SharedBuffer)]
+    is_shared = sizes == [*map(size_of, inner.buffers)]
+    return Payload(inner.data, frames) if is_shared else inner
 
 
 def _overlaps(function: object, values: Collection[object]) -> bool:

@@ -7,7 +7,6 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from parallelz.ids import Digest
-from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.map_data.copying import Row, copied
 from parallelz.serialize.map_data.shared_values import (
     SharedLoader,
@@ -39,7 +38,7 @@ class RowSource(NamedTuple):
     map_id: str = ""
     columns: Sequence[Any] = ()
     is_carried: bool = False
-    shared: Nested | Digest | None = None
+    shared: tuple[bytes, Sequence[memoryview]] | Digest | None = None
     shared_ids: Sequence[int] = ()
 
 
