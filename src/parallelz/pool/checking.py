@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 from parallelz.client.cache.results import CACHED
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.task_group import TaskRef
 from parallelz.engine.isolation import seeding
 from parallelz.errors import EngineError, ParallelzError, RemoteError
@@ -19,6 +18,7 @@ from parallelz.pool.comparing import RELATIVE_TOLERANCE, Difference, differences
 from parallelz.pool.map_call import MapCall
 from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
 from parallelz.serialize.reducers.arrays import array_type
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python.event_loop import awaited
 from parallelz.warning_categories import CorrectnessWarning

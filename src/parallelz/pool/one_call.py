@@ -25,7 +25,6 @@ from parallelz.client.maps.arguments import check_keywords, read_strictly
 from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.output.display import write_safely
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.options.values import integer_of
@@ -36,6 +35,7 @@ from parallelz.pool.map_errors import end_map
 from parallelz.pool.placement import CacheMiss, Placement
 from parallelz.pool.workers import Workers
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.signals.one_interrupt import surviving_one_interrupt
 
 if TYPE_CHECKING:

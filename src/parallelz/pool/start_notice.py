@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from parallelz.client.results.output.display import write_safely
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.lending import is_on_engine
 
 MAPS_MIN = 10

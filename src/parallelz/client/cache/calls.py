@@ -34,7 +34,6 @@ from parallelz.client.maps.imap import Feed, LazyMapIterator
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.passing import passed
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
@@ -65,6 +64,7 @@ from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
 from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.warning_categories import CorrectnessWarning
 
 GROUP_MAX = 1024

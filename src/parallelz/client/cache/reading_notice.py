@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from parallelz.client.results.output.display import write_safely
+from parallelz.system.output.safe_writes import write_safely
 
 SILENT_S = 2.0  # of processor time, so that a busy computer does not blame a small module
 

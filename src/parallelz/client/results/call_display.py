@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.failure_table import Summary, failure_line
-from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_echo import LiveEcho
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.client.results.task_group import TaskRef, deadline_of, time_left
@@ -28,6 +27,7 @@ from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import FAILED, is_failure, state_of
 from parallelz.system.output import footer
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.lending import is_on_engine
 
 if TYPE_CHECKING:

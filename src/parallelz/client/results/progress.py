@@ -15,10 +15,10 @@ from typing import Self, TypeVar
 from tqdm.std import tqdm
 
 from parallelz.client.results.debugger import last_closed_s
-from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.output.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.ipython_shell import running_shell
 from parallelz.system.output import streams
+from parallelz.system.output.safe_writes import write_safely
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
 """The format of tqdm, but with our own estimate of the remaining time."""

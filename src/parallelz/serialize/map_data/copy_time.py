@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 
-from parallelz.system.output import footer, streams
+from parallelz.system.output.safe_writes import write_safely
 
 LOST_S_MAX = 3.0
 """A map has lost more by then, because its start and freeing the copies are not measured."""
@@ -51,9 +50,8 @@ class CopiesNotice:
         if self._is_shown:
             return
         self._is_shown = True
-        with contextlib.suppress(OSError, ValueError), footer.hidden():
-            streams.write(
-                "stderr",
-                f"This map spends {100 * share:.0f} % of its time on copying its data for each"
-                " task. If the tasks only read that data, pass copy=False.\n",
-            )
+        write_safely(
+            "stderr",
+            f"This map spends {100 * share:.0f} % of its time on copying its data for each"
+            " task. If the tasks only read that data, pass copy=False.\n",
+        )

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
 from parallelz.client.wire.widgets import is_open
 from parallelz.ipython_shell import is_notebook, running_shell
-from parallelz.system.output import footer, streams
+from parallelz.system.output import streams
 from parallelz.system.output.terminal_lines import as_shown
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
@@ -66,12 +65,6 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
     else:
         streams.write("stdout", f"{heading}{text}\n")
     return None
-
-
-def write_safely(kind: str, text: str) -> None:
-    """Write to a stream unless it is closed or cannot encode the text; results matter more."""
-    with contextlib.suppress(OSError, ValueError), footer.hidden():
-        streams.write(kind, text)
 
 
 def _can_show(bundle: dict[str, object]) -> bool:

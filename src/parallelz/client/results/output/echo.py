@@ -12,7 +12,6 @@ from parallelz.client.results.output.display import (
     KINDS,
     WIDGET_VIEW,
     show_bundle,
-    write_safely,
 )
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId
@@ -20,6 +19,7 @@ from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
 from parallelz.system.output import streams
+from parallelz.system.output.safe_writes import write_safely
 
 LINES_MAX = 1000
 LINES_PER_S = 10

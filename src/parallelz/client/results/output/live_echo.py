@@ -9,13 +9,13 @@ from parallelz.client.results.output.display import (
     WIDGET_VIEW,
     HeadedWriter,
     show_bundle,
-    write_safely,
 )
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.output.reader import NOTHING, OutputReader
 from parallelz.client.results.task_group import TaskRef
 from parallelz.ids import NOWHERE, EngineId
 from parallelz.ipython_shell import is_notebook
+from parallelz.system.output.safe_writes import write_safely
 
 WIDGETS_COUNT_MAX = 20
 """How many widgets of tasks one call displays."""
