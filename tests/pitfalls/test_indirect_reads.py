@@ -82,11 +82,12 @@ def warnings_of(tmp_path, monkeypatch):
             changes = ModuleChanges(f, [items], linter)
             with defining_for_loop(None if are_forks else changes):
                 Definitions(list, linter=linter).of(f)
-            linter.check_calls("f", [(PLAIN, (item,), {}) for item in items])
+            for item in items:
+                linter.check_calls("f", [(PLAIN, (item,), {})])
 
         with warnings.catch_warnings(record=True, action="always") as caught:
             exec(f"{HEAD}{script}\nsend(f, items)", {"__name__": "__main__", "send": send})
-        return [str(each.message) for each in caught]
+        return [str(each.message) for each in caught if each.category is not ResourceWarning]
 
     yield check
     for name in ("own_lab", "own_lab.config", "own_lab.models"):
@@ -105,6 +106,9 @@ def warnings_of(tmp_path, monkeypatch):
         "f = lambda _: model.late()",
         "f = lambda _: models.given(config)",
         "f, items = lambda solve: solve(), [models.other] * 90 + [models.run] * 10",
+        "f, items = lambda solve: solve(), [models.other] * 99 + [models.run]",
+        "f, items = lambda solve: solve(), iter([models.other] * 99 + [models.run] * 2)",
+        "f, items = lambda k: k[0](), iter([(models.other, 1), (models.Callable(), 2)])",
         "f = lambda _: models.memo()",
         "f = lambda name: models.solvers[name]()",
         "f = lambda _: models.default.predict()",

@@ -11,6 +11,7 @@ from functools import cached_property, partial
 from itertools import chain, islice
 from types import FunctionType
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple, cast
+from weakref import WeakMethod
 
 from parallelz.ids import Digest
 from parallelz.pitfalls import copied_rng, program_objects, program_seeds
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 RowCheck = partial[Iterator[str]]  # it takes the arguments of some calls
+CallsCheck = Callable[[Sequence[Call]], Iterator[str]]
 
 LOOKS_PER_S = 100
 """Further calls within a second do not look at the program's directory and environment."""
@@ -70,6 +72,7 @@ class Linter:
         self._looks_left, self._renewal_s = 0, 0.0
         # By kind, because a map that is empty or fully cached leaves its checks here.
         self._awaiting_rows: dict[object, RowCheck] = {}
+        self._call_checks: list[WeakMethod[CallsCheck]] = []
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
         """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
@@ -155,11 +158,11 @@ class Linter:
         texts = findings_of(lambda: check([] if is_lazy else some_rows_of(lists)))
         _warn(dict.fromkeys(texts))
         if is_lazy and not texts:
-            self.check_next_rows(check)
+            self._awaiting_rows[check.func] = check
 
-    def check_next_rows(self, check: RowCheck) -> None:
-        """Run a check on the arguments of the calls that are submitted next."""
-        self._awaiting_rows[check.func] = check
+    def watch_calls(self, method: CallsCheck) -> None:
+        """Let a method check all calls that are submitted while its object exists."""
+        self._call_checks.append(WeakMethod(method, self._call_checks.remove))
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float
@@ -206,6 +209,9 @@ class Linter:
             rows = [args for _, args, _ in islice(calls, ROWS_MAX)]
             for check in checks.values():
                 _warn(dict.fromkeys(findings_of(check, rows)))
+        for reference in [*self._call_checks]:
+            if method := reference():
+                _warn(findings_of(method, calls))
         if copied_generators:
             copied_generators.clear()
             _warn(findings_of(self._generators.check, name, calls, copies_count, function))

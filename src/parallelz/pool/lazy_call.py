@@ -220,7 +220,8 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
     placement = Placement(call, count)
     with placement.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
-        with defining_for_loop(workers.module_changes(call.f, call.sequences)):
+        changes = workers.module_changes(call.f, call.sequences)  # it checks later items, too
+        with defining_for_loop(changes):
             results = workers.view.imap(
                 workers.function_for(call.f),
                 *call.sequences,

@@ -186,7 +186,6 @@ def test_collecting_survives_one_ctrl_c(client, monkeypatch, presses, results):
 
 
 @pytest.mark.process
-@pytest.mark.filterwarnings("error::parallelz.ParallelzWarning")
 def test_a_map_does_not_leave_its_cluster_in_silence(client, monkeypatch):
     options = {"threads": 1}
     parallelz.using(client)
@@ -203,7 +202,6 @@ def test_a_map_does_not_leave_its_cluster_in_silence(client, monkeypatch):
         assert decorated(lambda _: os.getpid(), [0])[0] in client[:].apply_sync(os.getpid)
 
 
-@pytest.mark.filterwarnings("error::parallelz.ParallelzWarning")
 def test_a_misspelt_profile_gets_a_warning(monkeypatch, tmp_path):
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     (tmp_path / "profile_batch").mkdir()

@@ -5,10 +5,12 @@ import subprocess
 import sys
 import warnings
 from textwrap import dedent
+from types import SimpleNamespace
 
 import pytest
 
 import parallelz
+from parallelz.client.wire.outgoing import module_changes, module_data_notice
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -34,7 +36,10 @@ def run(cluster, cluster_profile_dir, tmp_path, monkeypatch):
         script = f"import {names[0]}\n{dedent(script)}"
         monkeypatch.setattr(sys.modules["__main__"], "_ih", [script], raising=False)
         main = {"__name__": "__main__", "each": each, "same": same, "folder": tmp_path}
-        with parallelz.using(rc), warnings.catch_warnings(record=True, action="always") as seen:
+        with parallelz.using(rc), warnings.catch_warnings(record=True) as seen:
+            warnings.filters[:] = [each for each in warnings.filters if each[0] == "ignore"]
+            warnings.simplefilter("ignore", ResourceWarning)  # about other tests' garbage
+            warnings.simplefilter("always", append=True)
             exec(script, main | {"rc": rc})
         return [str(each.message) for each in seen]
 
@@ -387,6 +392,17 @@ def test_a_small_change_to_a_large_array_is_seen(run):
     assert run("lab.grid[1] = 5; same(lab.run)", lab=lab) == []
     (text,) = run("rc[0].apply_sync(lab.run, 1)")
     assert "lab.grid is as the import sets it" in text
+
+
+def test_a_loop_of_maps_names_the_data_that_slows_it_down(run, monkeypatch, capsys):
+    clock = iter([100, 104, 105, 109, 110, 114, 115, 119])  # 4 s to compare, and 1 s to map
+    monkeypatch.setattr(module_data_notice, "time", SimpleNamespace(monotonic=clock.__next__))
+    notice = module_data_notice.ModuleDataNotice()
+    monkeypatch.setattr(module_changes, "module_data_notice", notice)
+    run("for _ in range(4): same(abs)", lab="import numpy as np\ngrid = np.zeros(2_200_000)")
+    said = capsys.readouterr().err
+    assert "8.0 s on looking for changes to lab.grid" in said
+    assert said.count("lab.grid") == 1
 
 
 def test_a_context_variable_that_the_program_has_set_is_warned_of(run):

@@ -11,9 +11,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
-from types import FunctionType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 
-from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.client.wire.outgoing.module_data_notice import module_data_notice
 from parallelz.ids import Digest, digest_of
 from parallelz.pitfalls.linter import Linter, some_rows_of
 from parallelz.serialize import payload
@@ -23,6 +23,7 @@ from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition, Part, define, with_shipment
 from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.inspection import goes_by_value
+from parallelz.serialize.map_data.shared_values import fields_of, objects_in
 from parallelz.serialize.module_state.assignments import Code, is_blank
 from parallelz.serialize.module_state.reached import Reached, values_in
 from parallelz.serialize.module_state.shipment import (
@@ -62,11 +63,13 @@ class ModuleChanges:
         self._on_engines = linter.modules.on_engines()
         self._sources = user_modules.current().sources
         self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
-        self._is_lazy = not are_in_memory(sequences)
+        self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
         self._shipment = Shipment({}, {}, {}, {}, [], [], [])
         self._sent: set[Change] = set()
         self._parts: list[Definition] = []
         self._withheld: dict[str, tuple[Change, str]] = {}  # by label, with the reason
+        self._untold: list[tuple[Change, str]] = []  # those that no item has led to yet
+        self._kinds: set[int] = set()  # see `_of_new_kinds`
         self._dumps: dict[tuple[object, ...], tuple[Digest, Nested]] = {}
 
     def added_to(self, definition: Definition) -> Definition:
@@ -90,7 +93,8 @@ class ModuleChanges:
 
     @cached_property
     def _altered(self) -> set[int]:
-        return notes.altered_ids(self._notes.values())
+        with module_data_notice.timed(self._notes.values()):
+            return notes.altered_ids(self._notes.values())
 
     @cached_property
     def _changes(self) -> list[Change]:
@@ -104,7 +108,8 @@ class ModuleChanges:
     def _reached(self) -> Reached:
         rows = [] if self._is_lazy else some_rows_of(self._sequences)  # type: ignore[arg-type]
         try:
-            return Reached([self._function, *chain(*rows)])
+            others = self._of_new_kinds(objects_in(self._sequences))
+            return Reached([self._function, *chain(*rows), *others])
         except Exception as error:  # noqa: BLE001 - the user's objects may raise anything
             pass_on_signal_error(error)
             return Reached([])
@@ -141,14 +146,34 @@ class ModuleChanges:
         shipment.lost_patches.extend(k.label for k in patches if k.label in self._withheld)
         for module, name, digest in self._expected({each.node for each in unsent}):
             shipment.expected.setdefault(module, {})[name] = digest
-        unread = []
-        for change, reason in self._withheld.values():
-            if self.is_read(change):
-                warn_user(_warning(change, reason), CorrectnessWarning)
-            else:
-                unread.append((change, reason))
-        if unread:
-            self._linter.check_next_rows(partial(_check_items, self._function, unread))
+        self._untold = [*self._withheld.values()]
+        for text in self._warnings_for(self._tasks):
+            warn_user(text, CorrectnessWarning)
+        if self._untold:
+            self._linter.watch_calls(self._check_calls)
+
+    def _check_calls(self, calls: Sequence[payload.Call]) -> Iterator[str]:
+        """Yield warnings of the withheld changes that the items of a lazy map lead to."""
+        if new := self._of_new_kinds([each for _, args, _ in calls for each in args]):
+            yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
+
+    def _of_new_kinds(self, arguments: list[object]) -> list[object]:
+        """Return an argument or field for each class or code that no earlier one has had."""
+        objects = [each for each in arguments if type(each) not in ATOMS]
+        fields = chain.from_iterable(map(fields_of, objects))
+        by_kind = {id(_kind_of(each)): each for each in chain(objects, fields)}
+        new = [each for kind, each in by_kind.items() if kind not in self._kinds]
+        self._kinds.update(by_kind)
+        return new
+
+    def _warnings_for(self, code: Code) -> Iterator[str]:
+        for change, reason in [each for each in self._untold if _is_read(each[0], code)]:
+            self._untold.remove((change, reason))
+            yield (
+                f"your program has changed {change.label}, but the workers keep their own"
+                f" value, because {reason}. If they need yours, set it inside the function that"
+                " you map"
+            )
 
     def _moment(self, changes: list[Change]) -> Moment:
         """Add the edits for one state of the program to the shipment."""
@@ -307,19 +332,15 @@ def _is_read(change: Change, code: Code) -> bool:
     return bool(code.users_of(change)) or (is_implicit and change.names[0] in code.by_word)
 
 
-def _check_items(
-    function: object, withheld: list[tuple[Change, str]], rows: Iterable[Iterable[object]]
-) -> Iterator[str]:
-    """Yield warnings of the withheld changes that the first items of a lazy map lead to."""
-    code = Code(Reached([function, *chain(*rows)]).functions)
-    return (_warning(change, reason) for change, reason in withheld if _is_read(change, code))
-
-
-def _warning(change: Change, reason: str) -> str:
-    return (
-        f"your program has changed {change.label}, but the workers keep their own value,"
-        f" because {reason}. If they need yours, set it inside the function that you map"
-    )
+def _kind_of(value: object) -> object:
+    """Return the code or the class that an item brings to its task."""
+    if type(value) is partial:
+        return _kind_of(value.func)
+    if type(value) is MethodType:
+        return _kind_of(value.__func__)
+    if type(value) is FunctionType:
+        return value.__code__
+    return value if issubclass(type(value), type) else type(value)
 
 
 def _reads(function: FunctionType, name: str) -> bool:
