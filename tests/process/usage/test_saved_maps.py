@@ -211,14 +211,17 @@ def test_the_history_keeps_large_results_of_tagged_tasks_that_nobody_has_read(rc
 
 
 @pytest.mark.linux(reason="it sets limits of another process")
+@pytest.mark.usefixtures("notices_are_warnings")
 def test_a_full_disk_is_reported_and_loses_nothing_that_was_saved(tmp_path, recwarn):
     with Cluster(1, profile_dir=tmp_path / "p") as rc:
         pid, kind = rc.cluster.controller.pid, resource.RLIMIT_FSIZE
         before = resource.prlimit(pid, kind)
         resource.prlimit(pid, kind, (3_000_000, before[1]))
         sizes = [1, LENGTH, 2 * LENGTH, 2]
-        arrays = rc.load_balanced_view().map_sync(np.ones, sizes, save_as="x")
-        rc.queue_status()  # its answer follows the warning
+        result = rc.load_balanced_view().map_async(np.ones, sizes, save_as="x")
+        result.wait(TIMEOUT_S)
+        rc.queue_status()  # its answer follows the notice, which the results may overtake
+        arrays = result.get(TIMEOUT_S)  # warns of a notice that came together with that answer
         assert "File too large. Earlier results are safe" in str(recwarn.pop().message)
         assert [*map(len, arrays)] == sizes
         with pytest.raises(CompositeError, match=r"missing \(items 2"):
