@@ -405,6 +405,17 @@ def test_a_loop_of_maps_names_the_data_that_slows_it_down(run, monkeypatch, caps
     assert said.count("lab.grid") == 1
 
 
+def test_a_function_without_a_module_is_mapped_and_shipped(run):
+    script = """
+        for text, k in [("k * x", 2), ("k * x", 3), ("k + x", 3)]:
+            lab.force = eval(f"lambda x: {text}", {"k": k})
+            for f in (lab.force, lab.run):
+                same(f)
+                same(f, cache=folder / "cache")
+    """
+    assert run(script, lab="force = abs\ndef run(x): return force(x)") == []
+
+
 def test_a_context_variable_that_the_program_has_set_is_warned_of(run):
     lab = """
         import contextvars

@@ -145,7 +145,7 @@ class CallKeys:
         self._made, self._repeats = KeyTable(), Counter[bytes]()
         self._file_states: dict[str, bytes] = {}
         self._quoted, self._namespaces = found.quoted, found.namespaces
-        scripts = (each for each in self._namespaces if each["__name__"] in MAIN_HOMES)
+        scripts = (each for each in self._namespaces if each.get("__name__") in MAIN_HOMES)
         self._script = next(scripts, None) or script_globals()
         self._quoted_digests: dict[tuple[object, ...], bytes] = {}
         self._shipped_names: set[str] = set()

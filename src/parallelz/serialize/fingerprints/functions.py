@@ -294,7 +294,7 @@ class Fingerprint:
             local = {*function.__code__.co_varnames, *function.__code__.co_cellvars}
             texts += ((text, local) for text in sorted(quoted.candidates(strings_of(function))))
         for (text, local), names in product(texts, namespaces):
-            home = names["__name__"]
+            home = names.get("__name__", "")
             for name in sorted(quoted.in_text(text, names) - local):
                 if type(names[name]) is ModuleType and _is_users(names[name].__name__):
                     self.words.update(_QUOTED_ATTRIBUTE.findall(text))

@@ -135,10 +135,11 @@ class Reached:
 
 def values_in(reached: Reached) -> Iterator[ModuleValue]:
     """Yield the variables of modules and classes that the code reads."""
-    # Any of these modules may be on the way to a variable.
-    readers = frozenset(each.__globals__["__name__"] for each in reached.functions)
+    # A function that `eval` has made, as for sympy's `lambdify`, may have no module.
+    homes = {each: each.__globals__.get("__name__") for each in reached.functions}
+    readers = frozenset(filter(None, homes.values()))  # any may be on the way to a variable
     for function, values in reached.functions.items():
-        is_of_script = function.__globals__["__name__"] in MAIN_MODULES
+        is_of_script = homes[function] in MAIN_MODULES
         yield from (each if is_of_script else each._replace(readers=readers) for each in values)
     for (owner, name), value in reached.members.items():
         if not isinstance(owner, type):
