@@ -272,7 +272,10 @@ class _Plan:
         return is_large and not self._overlaps_function(rows)
 
     def _history_needs_whole(self, shared: SharedPickles, rows: list[Row]) -> bool:
-        """Return whether the history keeps these values in the items, but not all in one."""
+        """Return whether each item must bring its shared values, so that `resubmit` works.
+
+        The history has a lower limit for a function with its data than for a map's items.
+        """
         if self._heritage or not self._copies:
             return False
         from parallelz.store.record import RECORD_BYTES_MAX, keeps  # slow to import

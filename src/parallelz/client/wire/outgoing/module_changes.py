@@ -158,7 +158,7 @@ class ModuleChanges:
             yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
 
     def _of_new_kinds(self, arguments: list[object]) -> list[object]:
-        """Return an argument or field for each class or code that no earlier one has had."""
+        """Return one argument or field of each kind not seen before, and note these kinds."""
         objects = [each for each in arguments if type(each) not in ATOMS]
         fields = chain.from_iterable(map(fields_of, objects))
         by_kind = {id(_kind_of(each)): each for each in chain(objects, fields)}
@@ -207,14 +207,14 @@ class ModuleChanges:
                 ranked[:] = [each for each in ranked if not errors[each[0]]]
                 for change in filter(errors.get, errors):
                     failed[change.node] = label
-                    self._withhold(change, f"it cannot be sent ({errors[change]})")
+                    self._note_withheld(change, f"it cannot be sent ({errors[change]})")
             sent += ranked
             own = (each for each, _ in ranked if not each.is_by_import)
             if changes is self._changes and any(map(self._may_matter, own)):
                 self._shipment.versions[label] = self._dump(ranked)[0]
         for change, rank in sent:
             if change.node in failed and type(change.value) is bool:  # such as `is_open`
-                self._withhold(
+                self._note_withheld(
                     change, f"it may belong to {failed[change.node]}, which cannot be sent"
                 )
             else:
@@ -231,7 +231,7 @@ class ModuleChanges:
             if functions := found or (guards.users_of(change) if is_list else []):
                 if self._may_be_chosen(change, functions):
                     reason = f"{functions[0].__qualname__} may set it there, too"
-                    self._withhold(change, reason)
+                    self._note_withheld(change, reason)
             elif change.is_by_import or not self._on_engines.sets(change):
                 yield change
 
@@ -283,7 +283,7 @@ class ModuleChanges:
         """Return whether the map reads a change, or items that are not known yet may."""
         return self.is_read(change) or (self._is_lazy and bool(self._others[change.names[-1]]))
 
-    def _withhold(self, change: Change, reason: str) -> None:
+    def _note_withheld(self, change: Change, reason: str) -> None:
         is_missing = not (change.is_by_import or goes_by_value(change.module))
         if is_missing and change.label not in self._withheld and self._may_matter(change):
             self._withheld[change.label] = change, reason
