@@ -334,10 +334,10 @@ def nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
     test = request.node
     before = _left(test)
     yield
-    if kept := sys.modules.get("parallelz.pool.kept_cluster"):
+    if kept := sys.modules.get("parallelz.parallel_map.places.kept_cluster"):
         kept.keeper.stop()
         kept.keeper.disown()  # so that each test is like a new script
-    if notice := sys.modules.get("parallelz.pool.start_notice"):
+    if notice := sys.modules.get("parallelz.parallel_map.start_notice"):
         notice.start_notice.reset()
     if progress := sys.modules.get("parallelz.client.results.progress"):
         progress.recent_bars.clear()

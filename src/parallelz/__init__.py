@@ -83,11 +83,11 @@ _HOMES = {
     "delete_saved": "parallelz.client.saved.reading",
     "depend": "parallelz.serialize.conditions",
     "dependent": "parallelz.serialize.conditions",
-    "finished_results": "parallelz.pool.finished",
-    "imap": "parallelz.pool.lazy_call",
+    "finished_results": "parallelz.parallel_map.finished",
+    "imap": "parallelz.parallel_map.lazy_call",
     "interactive": "parallelz.serialize.conditions",
     "load": "parallelz.client.saved.reading",
-    "map": "parallelz.pool.one_call",
+    "map": "parallelz.parallel_map.one_call",
     "parallel": "parallelz.client.views.remote",
     "plot_dag": "parallelz.client.interop.dag",
     "publish_data": "parallelz.engine.runtime.output",
@@ -100,7 +100,7 @@ _HOMES = {
     "use_cloudpickle": "parallelz.serialize.reducers.dill_fallback",
     "use_dill": "parallelz.serialize.reducers.dill_fallback",
     "use_pickle": "parallelz.serialize.reducers.dill_fallback",
-    "using": "parallelz.pool.blocks",
+    "using": "parallelz.parallel_map.places.block",
     "validate_graph": "parallelz.client.interop.dag",
 }
 """The module of each name that is imported on first use."""

@@ -45,12 +45,12 @@ from parallelz.errors import (
     TaskTimeout,
     UnmetDependency,
 )
+from parallelz.parallel_map.finished import finished_results
+from parallelz.parallel_map.lazy_call import imap as imap
+from parallelz.parallel_map.one_call import map as map
+from parallelz.parallel_map.places.block import using as using
 from parallelz.pool import Pool
-from parallelz.pool.blocks import using as using
 from parallelz.pool.executor import ProcessPoolExecutor
-from parallelz.pool.finished import finished_results
-from parallelz.pool.lazy_call import imap as imap
-from parallelz.pool.one_call import map as map
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle

@@ -20,8 +20,8 @@ from types import ModuleType
 from parallelz.compat.paths import PATHS
 from parallelz.system.python.after_import import call_after_import
 
-PICKLE_VERSION = 8
-"""The version of the names in today's pickles; the releases so far have 1 to 6.
+PICKLE_VERSION = 9
+"""The version of the names in today's pickles; the releases so far have 1 to 8.
 
 Increase it for each release whose pickles the previous one cannot load. Histories record it.
 """
@@ -122,6 +122,21 @@ MOVED = {
     "client.pool": "client.view_pool",
     "client.pool.jobs": "client.view_pool.jobs",
     "client.pool.view_pool": "client.view_pool.pool",
+    # Since version 8
+    "pool.blocks": "parallel_map.places.block",
+    "pool.checking": "parallel_map.checking",
+    "pool.comparing": "parallel_map.comparing",
+    "pool.finished": "parallel_map.finished",
+    "pool.kept_cluster": "parallel_map.places.kept_cluster",
+    "pool.lazy_call": "parallel_map.lazy_call",
+    "pool.lost_forks": "parallel_map.lost_forks",
+    "pool.map_call": "parallel_map.map_call",
+    "pool.map_errors": "parallel_map.map_errors",
+    "pool.one_call": "parallel_map.one_call",
+    "pool.place_options": "parallel_map.place_options",
+    "pool.placement": "parallel_map.placement",
+    "pool.start_notice": "parallel_map.start_notice",
+    "pool.workers": "parallel_map.workers",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

@@ -16,7 +16,8 @@ import psutil
 import pytest
 
 import parallelz
-from parallelz.pool import kept_cluster, placement
+from parallelz.parallel_map import placement
+from parallelz.parallel_map.places import kept_cluster
 from parallelz.transport import task_cluster
 
 pytestmark = pytest.mark.process

@@ -18,8 +18,8 @@ import numpy as np
 import pytest
 
 import parallelz
-from parallelz.pool.checking import chosen_items
-from parallelz.pool.comparing import differences
+from parallelz.parallel_map.checking import chosen_items
+from parallelz.parallel_map.comparing import differences
 
 quiet_map = functools.partial(parallelz.map, progress=False)
 

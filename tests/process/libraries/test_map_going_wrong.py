@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 import parallelz
-from parallelz.pool import placement
+from parallelz.parallel_map import placement
 
 pytestmark = pytest.mark.process
 
@@ -59,7 +59,7 @@ def test_results_of_the_users_exception_stay_but_not_those_of_a_nested_map():
 
 INTERRUPTED = """
 import os, signal, time, parallelz
-from parallelz.pool import map_errors
+from parallelz.parallel_map import map_errors
 
 map_errors.ANSWER_TIMEOUT_S = 30  # for a busy computer
 program = os.getpid()

@@ -13,7 +13,7 @@ import pytest
 from helpers_terminal import Terminal
 
 import parallelz
-from parallelz.pool import placement
+from parallelz.parallel_map import placement
 
 pytestmark = pytest.mark.process
 

@@ -9,31 +9,35 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from typing import Any, NoReturn
 
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.wire.outgoing.slicing import are_in_memory
-from parallelz.cluster.for_pools import config_of, runs_this_python_in_jobs
+from parallelz.cluster.for_pools import runs_this_python_in_jobs
 from parallelz.engine.isolation.seeding import inner_seed
 from parallelz.options.values import integer_of
-from parallelz.pitfalls.linter import check_open_files
-from parallelz.pool.blocks import Block, current_block, warn_of_unentered
-from parallelz.pool.forks import Forks, may_fork
-from parallelz.pool.kept_cluster import keeper, kept_workers
-from parallelz.pool.lost_forks import LostForks
-from parallelz.pool.map_call import MapCall, default_cluster_options, default_options_text
-from parallelz.pool.own_cluster import OwnCluster
-from parallelz.pool.place_options import (
+from parallelz.parallel_map.lost_forks import LostForks
+from parallelz.parallel_map.map_call import (
+    MapCall,
+    default_cluster_options,
+    default_options_text,
+)
+from parallelz.parallel_map.place_options import (
     is_local,
     names_a_place,
     warn_of_new_profile,
     without_negative_n,
 )
-from parallelz.pool.start_notice import start_notice
-from parallelz.pool.workers import Workers, serving
+from parallelz.parallel_map.places.block import Block, current_block, warn_of_unentered
+from parallelz.parallel_map.places.forked_cluster import forked_workers
+from parallelz.parallel_map.places.kept_cluster import keeper, kept_workers
+from parallelz.parallel_map.places.new_cluster import new_workers
+from parallelz.parallel_map.start_notice import start_notice
+from parallelz.parallel_map.workers import Workers
+from parallelz.pitfalls.linter import check_open_files
+from parallelz.pool.forks import may_fork
+from parallelz.pool.own_cluster import OwnCluster
 from parallelz.protocol.messages import SEED_TAG
 from parallelz.settings import MAP_OPTIONS_VARIABLE
 from parallelz.system.machine.cores import cores
 from parallelz.system.output.warn_user import warn_user
-from parallelz.system.unsharing.connections import SHARED_WARNING
-from parallelz.warning_categories import ClusterWarning, CorrectnessWarning
+from parallelz.warning_categories import ClusterWarning
 
 HOST_RETRIES = 3  # for the items of a cached map, which its next run would repeat anyway
 
@@ -110,14 +114,12 @@ class Placement:
         if may_fork(
             own.cluster, self._call.context, is_expected=False, blame=self.lost_forks.blame
         ):
-            return self._forked(own, started)
+            return forked_workers(self._call, own, started)
         check_open_files(self._call.f, None)
         if self._is_local and keeper.wants(self._options):
             started.close()
             return kept_workers(self._options, self._n)
-        own.start()
-        self._warn_if_alone(own)
-        return serving(own, started)
+        return new_workers(own, started, self._options, self._count)
 
     def _limited(self, block: Block) -> Workers:
         view = block.workers.view
@@ -125,38 +127,6 @@ class Placement:
         if self._n == -1 or n >= min(block.size_max, self._count, view.max_running or n + 1):
             return block.workers
         return block.workers._replace(view=view.with_flags(max_running=n))
-
-    @contextmanager
-    def _forked(self, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
-        call = self._call
-        roots = [call.f, *call.sequences]
-        copies = call.copy or not are_in_memory(call.sequences)
-        forks = Forks(
-            own.cluster, roots, is_for_one_call=True, context=call.context, copies=copies
-        )
-        own.after_stop(forks.heritage.close)
-        assert forks.resources is not None
-        files = forks.resources.files
-        try:
-            if forks.shares_by_guess:
-                warn_user(SHARED_WARNING, CorrectnessWarning)
-            check_open_files(call.f, forks.resources)
-            own.start()
-            with serving(own, started, forks.heritage) as workers:
-                yield workers._replace(files=files)
-        finally:
-            forks.resources = None  # so that the program's files close when it drops them
-            for text in files.warnings():
-                warn_user(text, CorrectnessWarning)
-
-    def _warn_if_alone(self, own: OwnCluster) -> None:
-        """Warn if a launcher has chosen one worker, because nobody has given a number."""
-        config = config_of(own.cluster)
-        is_chosen = config is not None and (config.cluster.n or config.cluster.n_max)
-        if own.size == 1 < self._count and not (
-            is_chosen or self._options.keys() & {"n", "n_max"}
-        ):
-            warn_user("this map gets only one worker. For more, pass n", ClusterWarning)
 
 
 class _CacheOnlyView(LoadBalancedView):

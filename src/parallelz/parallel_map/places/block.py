@@ -16,10 +16,10 @@ from parallelz.client.error_hooks import give_hints
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.cluster.for_pools import config_of
 from parallelz.errors import ParallelzError
-from parallelz.pool.map_call import default_cluster_options
+from parallelz.parallel_map.map_call import default_cluster_options
+from parallelz.parallel_map.place_options import warn_of_new_profile, without_negative_n
+from parallelz.parallel_map.workers import Workers, serving
 from parallelz.pool.own_cluster import OwnCluster
-from parallelz.pool.place_options import warn_of_new_profile, without_negative_n
-from parallelz.pool.workers import Workers, serving
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning

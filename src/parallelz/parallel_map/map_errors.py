@@ -13,7 +13,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.ids import parse_task_id
-from parallelz.pool.workers import Workers
+from parallelz.parallel_map.workers import Workers
 from parallelz.protocol.answers import EngineLoad, Overview
 from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import arguments_text, printable, span_text

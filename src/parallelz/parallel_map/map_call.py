@@ -16,9 +16,9 @@ from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.flags import flags_of, options_of
 from parallelz.errors import ParallelzError
 from parallelz.options.values import integer_of
+from parallelz.parallel_map.place_options import without_negative_n
 from parallelz.pool.forks import check_context
 from parallelz.pool.own_cluster import OwnCluster
-from parallelz.pool.place_options import without_negative_n
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.protocol.tags import TagValue
 from parallelz.settings import MAP_OPTIONS_VARIABLE

@@ -28,12 +28,12 @@ from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.options.values import integer_of
+from parallelz.parallel_map.finished import add_results, keep_for_prompt
+from parallelz.parallel_map.map_call import MapCall, RareOptions
+from parallelz.parallel_map.map_errors import end_map
+from parallelz.parallel_map.placement import CacheMiss, Placement
+from parallelz.parallel_map.workers import Workers
 from parallelz.pitfalls.linter import check_results, watching_variables
-from parallelz.pool.finished import add_results, keep_for_prompt
-from parallelz.pool.map_call import MapCall, RareOptions
-from parallelz.pool.map_errors import end_map
-from parallelz.pool.placement import CacheMiss, Placement
-from parallelz.pool.workers import Workers
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.signals.one_interrupt import surviving_one_interrupt
@@ -278,7 +278,7 @@ def _run(call: MapCall, place: AbstractContextManager[Workers], check_count: int
                     raise interrupts.pop() from error
                 raise
         if check_count:
-            from parallelz.pool.checking import Check  # most maps do not need it
+            from parallelz.parallel_map.checking import Check  # most maps do not need it
 
             Check(call, check_count, workers.view._streams, result._places).run(values)
     except BaseException as error:

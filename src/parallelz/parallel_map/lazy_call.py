@@ -32,11 +32,11 @@ from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
 from parallelz.errors import ParallelzError
+from parallelz.parallel_map.map_call import MapCall, RareOptions
+from parallelz.parallel_map.map_errors import end_map
+from parallelz.parallel_map.placement import Placement
+from parallelz.parallel_map.workers import Workers
 from parallelz.pitfalls.linter import check_results
-from parallelz.pool.map_call import MapCall, RareOptions
-from parallelz.pool.map_errors import end_map
-from parallelz.pool.placement import Placement
-from parallelz.pool.workers import Workers
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.writable_arrays import with_writable_arrays

@@ -14,8 +14,8 @@ from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.task_group import TaskRef
 from parallelz.engine.isolation import seeding
 from parallelz.errors import EngineError, ParallelzError, RemoteError
-from parallelz.pool.comparing import RELATIVE_TOLERANCE, Difference, differences
-from parallelz.pool.map_call import MapCall
+from parallelz.parallel_map.comparing import RELATIVE_TOLERANCE, Difference, differences
+from parallelz.parallel_map.map_call import MapCall
 from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.system.output.safe_writes import write_safely

@@ -1,0 +1,38 @@
+"""Runs a map on a new local cluster whose processes are forks of the program."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.workers import Workers, serving
+from parallelz.pitfalls.linter import check_open_files
+from parallelz.pool.forks import Forks
+from parallelz.pool.own_cluster import OwnCluster
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.unsharing.connections import SHARED_WARNING
+from parallelz.warning_categories import CorrectnessWarning
+
+
+@contextmanager
+def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
+    """Start the cluster, and yield its engines. See `serving` for `started`."""
+    roots = [call.f, *call.sequences]
+    copies = call.copy or not are_in_memory(call.sequences)
+    forks = Forks(own.cluster, roots, is_for_one_call=True, context=call.context, copies=copies)
+    own.after_stop(forks.heritage.close)
+    assert forks.resources is not None
+    files = forks.resources.files
+    try:
+        if forks.shares_by_guess:
+            warn_user(SHARED_WARNING, CorrectnessWarning)
+        check_open_files(call.f, forks.resources)
+        own.start()
+        with serving(own, started, forks.heritage) as workers:
+            yield workers._replace(files=files)
+    finally:
+        forks.resources = None  # so that the program's files close when it drops them
+        for text in files.warnings():
+            warn_user(text, CorrectnessWarning)
