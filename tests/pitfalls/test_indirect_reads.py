@@ -5,8 +5,9 @@ import warnings
 
 import pytest
 
-from parallelz.client.wire.outgoing.definitions import Definitions, defining_for_loop
+from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+from parallelz.options.map_mode import LOOP_MODE
 from parallelz.pitfalls.linter import Linter
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -80,8 +81,7 @@ def warnings_of(tmp_path, monkeypatch):
         def send(f, items):
             linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
             changes = ModuleChanges(f, [items], linter)
-            with defining_for_loop(None if are_forks else changes):
-                Definitions(list, linter=linter).of(f)
+            Definitions(list, linter=linter).of(f, LOOP_MODE, None if are_forks else changes)
             for item in items:
                 linter.check_calls("f", [(PLAIN, (item,), {})])
 

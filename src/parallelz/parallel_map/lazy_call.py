@@ -29,7 +29,6 @@ from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
 from parallelz.errors import ParallelzError
 from parallelz.parallel_map.map_call import MapCall, RareOptions
@@ -220,16 +219,14 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
     placement = Placement(call, count)
     with placement.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
-        changes = workers.module_changes(call.f, call.sequences)  # it checks later items, too
-        with defining_for_loop(changes):
-            results = workers.view.imap(
-                workers.function_for(call.f),
-                *call.sequences,
-                ordered=is_ordered,
-                chunksize=call.chunksize,
-                return_exceptions=call.return_exceptions,
-                strict=bool(call.strict),
-            )
+        results = workers.view.imap(
+            call.f,
+            *call.sequences,
+            ordered=is_ordered,
+            chunksize=call.chunksize,
+            return_exceptions=call.return_exceptions,
+            strict=bool(call.strict),
+        )
         shown.callback(_close, results, workers)
         if is_ordered:
             backlog = Backlog(

@@ -25,7 +25,6 @@ from parallelz.client.maps.arguments import check_keywords, read_strictly
 from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.wire.outgoing.definitions import defining_for_loop
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.options.values import integer_of
 from parallelz.parallel_map.finished import add_results, keep_for_prompt
@@ -257,13 +256,12 @@ def _run(call: MapCall, place: AbstractContextManager[Workers], check_count: int
     try:
         with place as workers:
             workers.check(call.f, call.sequences)
-            with defining_for_loop(workers.module_changes(call.f, call.sequences)):
-                result = workers.view.map_async(
-                    workers.function_for(call.f),
-                    *call.sequences,
-                    chunksize=call.chunksize,
-                    return_exceptions=call.return_exceptions,
-                )
+            result = workers.view.map_async(
+                call.f,
+                *call.sequences,
+                chunksize=call.chunksize,
+                return_exceptions=call.return_exceptions,
+            )
             try:
                 values = result._get_as_loop(
                     has_bar=bool(call.progress), label=workers.view.label

@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.cluster.for_pools import runs_this_python_in_jobs
 from parallelz.engine.isolation.seeding import inner_seed
+from parallelz.options.map_mode import LOOP_MODE
 from parallelz.options.values import integer_of
 from parallelz.parallel_map.lost_forks import LostForks
 from parallelz.parallel_map.map_call import (
@@ -98,11 +99,13 @@ class Placement:
 
     def _with_options(self, view: LoadBalancedView) -> LoadBalancedView:
         view = view.with_flags(**self._call.given_flags)
-        view._copies = bool(self._call.copy)
+        mode = LOOP_MODE._replace(
+            copies=bool(self._call.copy), fresh_workers=view._mode.fresh_workers
+        )
         forbids_retries = vars(view).get("retries") == 0  # the default is not in `vars`
         if view._cache is not None and not (self._is_local or forbids_retries):
-            view._host_retries = HOST_RETRIES
-        return view
+            mode = mode._replace(host_retries=HOST_RETRIES)
+        return view._with_mode(mode)
 
     def _start(self, started: ExitStack) -> AbstractContextManager[Workers]:
         if self._block is not None:

@@ -7,7 +7,7 @@ import math
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from parallelz.client.client import Client
 from parallelz.client.error_hooks import give_hints
@@ -17,17 +17,13 @@ from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
+from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.pool.cluster_pool import finish_workers
 from parallelz.pool.own_cluster import OwnCluster
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task
-from parallelz.serialize.functions.whole_script import with_script
-from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import PLAIN
 from parallelz.system.unsharing.files import OpenFiles
-
-if TYPE_CHECKING:
-    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 
 
 class Workers(NamedTuple):
@@ -57,23 +53,6 @@ class Workers(NamedTuple):
             f, sequences, is_seeded=self.view.seed is not None, are_forks=are_forks
         )
 
-    def module_changes(
-        self, f: Callable[..., object], sequences: Sequence[Iterable[object]]
-    ) -> ModuleChanges | None:
-        """Return what the program has changed in its modules; None if it has no modules."""
-        if not user_modules.current().sources:
-            return None
-        from parallelz.client.wire.outgoing.module_changes import ModuleChanges
-
-        return ModuleChanges(f, sequences, self.connection.linter)
-
-    def function_for(self, f: Callable[..., object]) -> Callable[..., object]:
-        """Return the function with the parts of the script that it may look up."""
-        if self.view.cache:
-            return f  # the cache adds those that its keys cover; see `CallKeys.shipped`
-        sent: Callable[..., object] = with_script(f, self.connection.definitions.heritage)
-        return sent
-
     def cancel(self, tasks: Iterable[TaskRef]) -> None:
         """Cancel tasks without waiting for their end."""
         with suppress(ClientClosed, ClusterError):
@@ -95,8 +74,7 @@ def serving(
     client = started.enter_context(own.connected(ended, needs_all=False))
     started.callback(before_close, client)
     connection = client.connection
-    connection.definitions.heritage = heritage
-    connection.linter.is_for_one_call = True
+    connection.serve(FRESH_LOOP_MODE, heritage)
     first_id = min(client.ids, default=0) if len(client.ids) == own.size else 0
     add_step(connection, builtin_task("name_worker"), (PLAIN, (first_id,), {}), [])
     jobs, pid = Jobs(connection, started.pop_all().close), os.getpid()
@@ -108,7 +86,7 @@ def serving(
 
     atexit.register(end)  # it runs before the cluster's hook, which would wait for all tasks
     try:
-        yield Workers(client.load_balanced_view(), CANCEL_GRACE_S)
+        yield Workers(client.load_balanced_view()._with_mode(FRESH_LOOP_MODE), CANCEL_GRACE_S)
         finish_workers(jobs, is_of_map=True)
         connection.pump.warn()
     except (ParallelzError, KeyboardInterrupt) as error:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar, TypeVarTuple, cast
 from weakref import WeakMethod
 
 from parallelz.ids import Digest
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pitfalls import copied_rng, program_objects, program_seeds
 from parallelz.pitfalls.failsafe import findings_of
 from parallelz.pitfalls.module_values import ModuleVariables, Watch
@@ -56,16 +57,17 @@ class Linter:
 
     Attributes
     ----------
-    is_for_one_call
-        Whether the engines are those of `parallelz.map`, and so have no variables of their own.
+    mode
+        What all maps of the client have in common; see `Connection.serve`.
     """
 
     def __init__(self, names: EngineNames) -> None:
-        self.is_for_one_call = False
+        self.mode = DEFAULT_MODE
         self._conflicts = NameConflicts(names)
         self._generators = SentGenerators()
         self.modules = ModuleVariables(names)
-        self._of_loops: LRU[Digest, None] = LRU(DEFINITIONS_MAX)  # not checked for views
+        # Not checked for changed modules, because their maps have brought the changes.
+        self._with_changes: LRU[Digest, None] = LRU(DEFINITIONS_MAX)
         self._names = names
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
@@ -85,17 +87,20 @@ class Linter:
         for each in functions.values():
             _warn(findings_of(copied_rng.check_pickled, each))
             _warn(findings_of(self._conflicts.check_pickled, each))
-        if self.is_for_one_call:
+        if self.mode.fresh_workers:
             _warn(findings_of(program_objects.check_unpicklable, [*functions.values()]))
         return pickled
 
     def check_function(
-        self, function: Callable[..., object], definition: Definition, *, is_loop: bool = False
+        self,
+        function: Callable[..., object],
+        definition: Definition,
+        mode: MapMode = DEFAULT_MODE,
     ) -> None:
         """Check what the function of a task carries, and what it reads from modules."""
-        self._of_loops.pop(definition.digest, None)
-        if is_loop:  # it brings the changes to modules
-            self._of_loops.put(definition.digest, None)
+        self._with_changes.pop(definition.digest, None)
+        if mode.module_changes:
+            self._with_changes.put(definition.digest, None)
         _warn(findings_of(self._check_function, function, definition))
 
     def _check_function(
@@ -108,7 +113,7 @@ class Linter:
         else:
             yield from copied_rng.check_values(name, copied_rng.held_by(function), function)
             values = list(values_read_by(function)) if user_modules.current().sources else []
-        if definition.digest not in self._of_loops:
+        if definition.digest not in self._with_changes:
             yield from self.modules.check(function, definition.digest, values)
 
     def check_map(
@@ -121,7 +126,7 @@ class Linter:
     ) -> None:
         """Check whether the random numbers of a map differ between items, and repeat."""
         # Elsewhere, an initializer or a direct call may have replaced the generators.
-        if self.is_for_one_call and (is_seeded or are_forks):
+        if self.mode.fresh_workers and (is_seeded or are_forks):
             check = partial(copied_rng.check_unseeded_in_modules, are_forks=are_forks)
             _warn(dict.fromkeys(findings_of(check, function)))
         if is_seeded and are_forks:
@@ -145,7 +150,7 @@ class Linter:
         check = partial(
             indirect_reads.check,
             function,
-            is_seeded=is_seeded and self.is_for_one_call,  # see `check_map`
+            is_seeded=is_seeded and self.mode.fresh_workers,  # see `check_map`
             are_forks=are_forks,
         )
         self._check_rows(check, sequences)
@@ -193,10 +198,10 @@ class Linter:
 
         return ReusedModules()
 
-    def is_outdated(self, definition: Definition, is_loop: Callable[[], bool]) -> bool:
+    def is_outdated(self, definition: Definition, mode: MapMode) -> bool:
         """Return whether a module has changed since `check_function`. Any thread may ask."""
-        if definition.digest in self._of_loops:
-            return not is_loop()
+        if definition.digest in self._with_changes:
+            return not mode.module_changes
         watches = self.modules.watches.get(definition.digest)
         return watches is not None and any(findings_of(lambda: map(Watch.has_changed, watches)))
 

@@ -19,6 +19,7 @@ from parallelz.cluster.for_pools import config_of, configure_workers
 from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.serialize.by_value.captured import Survey, members_of
 from parallelz.serialize.by_value.contents import Contents
 from parallelz.serialize.by_value.inherited import Heritage, scan_program
@@ -159,13 +160,12 @@ class Forks:
     ----------
     roots
         Objects that workers need, besides those of the script.
-    is_for_one_call
-        Whether the workers only serve one map, which follows at once. Then `roots` are its
-        function and its sequences. Read iterators before, because they may change variables.
+    mode
+        With `fresh_workers`, they only serve one map, and `roots` are its function and its
+        sequences. Read iterators before, because they may change variables. `copies` says
+        whether its tasks get copies of anything.
     context
         That of the map.
-    copies
-        Whether its tasks get copies of anything.
 
     Attributes
     ----------
@@ -180,26 +180,27 @@ class Forks:
         cluster: Cluster,
         roots: Sequence[object],
         *,
-        is_for_one_call: bool = False,
+        mode: MapMode = DEFAULT_MODE,
         context: object = None,
-        copies: bool = True,
     ) -> None:
         config = config_of(cluster)
         assert config is not None
-        if is_for_one_call and next(_map_numbers) > 0:
+        if mode.fresh_workers and next(_map_numbers) > 0:
             _import_for_forks()
         self._thread_count = config.engine.threads or 0
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = self.shares_by_guess = False
-        may_overlap = not is_for_one_call or (copies and any(map(_brings_members, roots)))
-        if is_for_one_call:
-            gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
-        heritable, objects = scan_program(resources.kinds() if is_for_one_call else frozenset())
-        self.heritage = Heritage(
-            roots, heritable, is_for_one_call=is_for_one_call, may_overlap=may_overlap
+        may_overlap = not mode.fresh_workers or (
+            bool(mode.copies) and any(map(_brings_members, roots))
         )
+        if mode.fresh_workers:
+            gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
+        heritable, objects = scan_program(
+            resources.kinds() if mode.fresh_workers else frozenset()
+        )
+        self.heritage = Heritage(roots, heritable, mode=mode, may_overlap=may_overlap)
         self.resources: resources.ProgramResources | None = None
-        if is_for_one_call:
+        if mode.fresh_workers:
             self.resources = resources.ProgramResources(objects, self._descriptors)
             lost = self.resources.connections
             if (config.cluster.n_max or config.cluster.n) == 1 or _method_of(context) == "fork":

@@ -15,11 +15,12 @@ pytestmark = [
 
 ONE_MAP = """
 from unittest import mock
+from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.pool import cluster_pool, forks
 
 def one_map(f, items, tasks_max=None, **flags):
     def for_one_call(cluster, _):
-        return forks.Forks(cluster, [f, items], is_for_one_call=True)
+        return forks.Forks(cluster, [f, items], mode=FRESH_LOOP_MODE)
 
     with mock.patch.object(cluster_pool, "Forks", for_one_call):
         with cluster_pool.Pool(1, maxtasksperchild=tasks_max) as pool:

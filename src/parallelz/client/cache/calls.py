@@ -31,18 +31,20 @@ from parallelz.client.cache.results import (
 from parallelz.client.cache.surroundings import EngineSurroundings
 from parallelz.client.initializers import state_of_step
 from parallelz.client.maps.imap import Feed, LazyMapIterator
+from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.passing import passed
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
-from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction, changes_of_loop
+from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
 from parallelz.client.wire.outgoing.initializers import Origins
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.fingerprints.agreement import report_in
@@ -116,7 +118,8 @@ class CachedCalls:
         self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
-        self._copies: bool | None = view._copies
+        self._mode: MapMode = view._mode
+        self._of_map = self._of_single_call()
         self._sequences: Sequence[Any] = ()  # of a map whose items stay as they are
         self._sent: Sequence[Any] = ()  # what is submitted instead of them
         self._found_count = self._count = 0
@@ -126,6 +129,9 @@ class CachedCalls:
         with _refusal_for(self._name):
             _check_options(view._options(), is_bound=kind == BOUND)
 
+    def _of_single_call(self) -> MapFunction:
+        return MapFunction(self._connection, DEFAULT_MODE, self._function, ())
+
     def _read_function(self) -> None:
         """Compute the function's digest. None of the user's code may run until it is fixed."""
         connection, name = self._connection, self._name
@@ -134,11 +140,11 @@ class CachedCalls:
             versions = EngineVersions(around.versions())
             self._are_versions_assumed = around.are_versions_assumed
             origins = [origin for each in self._steps for origin in each.origins()]
-            more = _parts_of_initializers(connection, origins, versions)
+            more = _parts_of_initializers(connection, origins, versions, self._of_map.mode)
             if self._streams is not None:
                 more["the seed"] = digest_of([repr(self._streams.seed).encode()])
             states: dict[str, bytes] = {}
-            if changes := changes_of_loop.get():
+            if changes := self._of_map.changes:
                 parts, states = digests_of(changes.for_cache(), changes.is_read)
                 more |= parts
             check = functools.partial(_check_engines, connection.engine_names)
@@ -167,11 +173,9 @@ class CachedCalls:
         if self._fixed is None:
             here = self._entries.look()
             function = self._keys.shipped(self._function)
-            if self._copies is not None:
-                function, self._sent = passed(
-                    self._connection, function, self._sequences, copies=self._copies
-                )
-            fixed = self._connection.fixed(function)
+            if self._mode.copies is not None:
+                function, self._sent = passed(self._of_map, function, self._sequences)
+            fixed = self._of_map.fixed(function)
             here.prefetch(("inode", name) for _, name in self._entries.stamps)
             inodes = {use: here.inode(use[1]) for use in self._entries.stamps}
             expected, _ = pickling(None, self._keys.expected, self._name, here.cwd, inodes)
@@ -208,9 +212,11 @@ class CachedCalls:
             )
         return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
 
-    def map(self, sequences: Sequence[Iterable[object]], **options: bool) -> CachedMapResult:
+    def map(
+        self, function: MapFunction, sequences: Sequence[Iterable[object]], **options: bool
+    ) -> CachedMapResult:
         """Look up all items, and submit the missing ones; `options` are for the result."""
-        streams = self._streams
+        self._of_map, streams = function, self._streams
         rows: Iterable[tuple[object, ...]] = zip(*sequences, strict=False)
         if not all(type(each) in (list, tuple, range) for each in sequences):
             with collection_paused():
@@ -222,12 +228,14 @@ class CachedCalls:
         self._take_sequences(sequences)
         places = self._places(calls)
         self._sequences = self._sent = ()  # the result refers to this object
+        self._of_map = self._of_single_call()
         self._keys.read_once({})
         self._report()
         return CachedMapResult(self._connection, places, self._name, self._keeper, **options)
 
     def imap(
         self,
+        function: MapFunction,
         sequences: Sequence[Iterable[object]],
         limit: Callable[[int], float],
         *,
@@ -235,8 +243,9 @@ class CachedCalls:
         return_exceptions: bool,
     ) -> LazyMapIterator:
         """Look up or submit each item when it is read; see `LazyMapIterator`."""
+        self._of_map = function
         self._read_function()
-        if self._copies is False:
+        if self._mode.copies is False:
             self._take_sequences(sequences)
         self._fix()
 
@@ -289,8 +298,7 @@ class CachedCalls:
                         )
                     are_hits.append(not isinstance(each, str))
         if hits.count and self._are_versions_assumed:
-            is_for_one_call = self._connection.linter.is_for_one_call
-            advice = "" if is_for_one_call else ": call rc.wait_for_engines(1) first"
+            advice = "" if self._mode.fresh_workers else ": call rc.wait_for_engines(1) first"
             self._use.warn_once(
                 f"no engine has joined yet, so the cache returns results of {self._name} for"
                 f" your program's versions of packages. The engines may have others{advice}",
@@ -333,7 +341,7 @@ class CachedCalls:
                     found[place] = found[place] or former.find(
                         key, keys[place][1], self._use.outputs
                     )
-        if self._copies is False:
+        if self._mode.copies is False:
             # Tasks may break their promise, so only such maps find what they have computed.
             keys = [(digest_of([key, b"copy=False"]), context) for key, context in keys]
             pairs = zip(found, self._entries.find(keys), strict=True)
@@ -507,7 +515,7 @@ def _sets_environment(origins: Origins) -> bool:
 
 
 def _parts_of_initializers(
-    connection: Connection, origins: Origins, versions: EngineVersions
+    connection: Connection, origins: Origins, versions: EngineVersions, mode: MapMode
 ) -> dict[str, bytes]:
     """Return a digest for each initializer, because it may change the settings of libraries."""
     parts = {}
@@ -517,7 +525,8 @@ def _parts_of_initializers(
         own = [each for code in found.functions for each in assigned_by_function(code)]
         _check_names(names, found, allowed={*itertools.chain(*own)})
         digest = digest_of_parts(versions.parts_of(found))
-        if sent != state_of_step(connection.definitions.plain(function), dump_waiting(call)):
+        definition = connection.definitions.plain(function, mode)
+        if sent != state_of_step(definition, dump_waiting(call)):
             digest += sent  # engines have run it in a state that this program no longer has
         parts[f"initializer {number} ({name_of(function)})"] = digest
     return parts

@@ -404,7 +404,7 @@ class ViewExecutor(Executor, Generic[V]):
             length = min(map(len, cast("list[Sized]", iterables)), default=0)
             count = min(max(length // GROUPS_COUNT_MIN, 1), SLICE_COUNT_MAX)
         streams = self._streams if iterables else None
-        submit = submitter_of(self.connection, fn, self._submit_calls)
+        submit = submitter_of(self.connection.fixed, fn, self._submit_calls)
         ledger = self.connection.ledger
         feed = Feed(ledger, submit, iterables, chunksize, streams, function=fn, may_group=True)
         return self._maps.results(feed, count, size, until_s)

@@ -544,7 +544,7 @@ def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[
 
 
 def submitter_of(
-    connection: Connection, function: Function, submit: Callable[..., T]
+    fix: Callable[[Function], Fixed], function: Function, submit: Callable[..., T]
 ) -> Callable[..., T]:
     """Return a function that submits calls of `function` as it is at the first of them.
 
@@ -560,7 +560,7 @@ def submitter_of(
             called, calls = plain[0][0], tuple(call for _, call in plain)
         is_whole = called is function
         if is_whole not in fixed:
-            fixed[is_whole] = connection.fixed(called)
+            fixed[is_whole] = fix(called)
         return submit(fixed[is_whole], *calls)
 
     return submit_call

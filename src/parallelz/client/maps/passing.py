@@ -15,6 +15,7 @@ from itertools import chain, islice
 from types import FunctionType
 from typing import Any
 
+from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import pickling
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
@@ -61,16 +62,14 @@ Passed = tuple[Fixed, Sequence[Any]]
 
 
 def passed(
-    connection: Connection,
+    of_map: MapFunction,
     function: Any,  # noqa: ANN401 - any callable
     sequences: Sequence[Any],
-    *,
-    copies: bool,
 ) -> tuple[Any, tuple[Any, ...]]:
     """Return the function and the sequences to submit for a map."""
     columns = sequences if are_in_memory(sequences) and known_count(sequences) else ()
     with collection_paused():
-        plan = _Plan(connection, function, columns, copies=copies)
+        plan = _Plan(of_map, function, columns)
         (function, sent), _ = pickling(None, plan.passed)
     return function, (*(sent or sequences),)
 
@@ -97,18 +96,18 @@ class _Plan:
 
     def __init__(
         self,
-        connection: Connection,
+        of_map: MapFunction,
         function: Any,  # noqa: ANN401 - any callable
         columns: Sequence[Any],
-        *,
-        copies: bool,
     ) -> None:
+        connection, copies = of_map.connection, bool(of_map.mode.copies)
+        self._definition_of = of_map.definition_of
         self._connection, self._definitions = connection, connection.definitions
         self._function, self._columns, self._copies = function, columns, copies
         self._numbers = range(min(map(len, columns), default=0))
-        self._source = RowSource("" if copies else secrets.token_hex(8))
+        self._source = RowSource("" if copies else secrets.token_hex(8), copies=copies)
         heritage = self._definitions.heritage
-        self._heritage = heritage if heritage and heritage.is_for_one_call else None
+        self._heritage = heritage if heritage and heritage.mode.fresh_workers else None
 
     def passed(self) -> Passed:
         if self._heritage and not self._copies:
@@ -190,10 +189,10 @@ class _Plan:
             definition = define(printable(name_of(function)), linter.checking(dump, found))
             linter.check_function(function, definition)
             ids = members_of(function).keys() if heritage.may_overlap else set[int]()
-        return Fixed(self._definitions.of(definition), function, ids)
+        return Fixed(self._definition_of(definition), function, ids)
 
     def _fix(self, function: Callable[..., object]) -> Fixed:
-        definition = self._definitions.of(function)
+        definition = self._definition_of(function)
         return Fixed(definition, function, self._definitions.ids_reached_by(function))
 
     def _check_unsent(self) -> None:

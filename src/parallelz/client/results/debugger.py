@@ -68,7 +68,7 @@ def debug_stopped(
     """
     if not connection.debuggers.stopped:
         return True
-    if connection.linter.is_for_one_call and not (_is_user_here() and _may_ask()):
+    if not (connection.debuggers.is_reachable or (_is_user_here() and _may_ask())):
         connection.debuggers.skip_stopped()
         return True
     if not _is_user_here():

@@ -240,7 +240,7 @@ class AsyncMapResult(AsyncResult[list[R]]):
         Arrays are writable. Each is copied when it arrives, and its original is freed. After an
         exception, call `_take_finished`.
         """
-        self._sliced.is_only_reader = self._sliced.is_for_loop = True
+        self._sliced.is_only_reader = self._sliced.has_writable_arrays = True
         news = News(self, is_only_copy=True)
         news.is_failure_shown = self._returns_exceptions and not has_bar
         stop = None if self._returns_exceptions else self._raise_alone
@@ -287,7 +287,7 @@ class AsyncMapResult(AsyncResult[list[R]]):
 
     def _unpickled(self, number: int) -> object:
         value = super()._unpickled(number)
-        if self._sliced.is_for_loop and type(value) is not Failed:
+        if self._sliced.has_writable_arrays and type(value) is not Failed:
             value = with_writable_arrays(value)
             submission, index = self._places[number]
             self._sliced.note_freed(buffer_bytes((submission, index)))

@@ -27,7 +27,7 @@ class SliceValues:
     ----------
     is_only_reader
         Whether large results need not stay pickled, too, which would double their memory.
-    is_for_loop
+    has_writable_arrays
         Whether arrays become writable, and no result stays pickled.
     """
 
@@ -35,7 +35,7 @@ class SliceValues:
         self._submission = submission
         self._answers = None if submission is None else submission.several
         self._values: dict[int, list[object]] = {}  # by `SliceAnswer.first`
-        self.is_only_reader = self.is_for_loop = False
+        self.is_only_reader = self.has_writable_arrays = False
         self._freed_bytes = 0
 
     @property
@@ -53,7 +53,7 @@ class SliceValues:
             values = self._values.setdefault(answer.first, values_of(answer))
             assert self._submission is not None
             items = answer.items
-            if values and self.is_for_loop and isinstance(items, list | Pickles):
+            if values and self.has_writable_arrays and isinstance(items, list | Pickles):
                 with_writable_arrays(values)
                 self._submission.drop_slice(answer)
                 self.note_freed(
@@ -91,7 +91,9 @@ class SliceValues:
             values = self.starting_at(index)
             if values is not None and index == len(first):
                 first += values  # now, while they are in the processor's cache
-                if self.is_only_reader and not self.is_for_loop:  # an error still needs them
+                if (
+                    self.is_only_reader and not self.has_writable_arrays
+                ):  # an error still needs them
                     del self._values[index]
             index += 1 if values is None else len(values)
         return first

@@ -131,7 +131,6 @@ class LoadBalancedView(TypedView):
     max_running = TaskOption[int | None]("running_count_max", None, checked_count_or_none)
 
     _is_balanced = True
-    _host_retries = 0  # as in `TaskOptions`; only `parallelz.map` and `imap` set it
     _targets: Sequence[int] | None
 
     def _aim(self, chosen: int | Sequence[int] | None) -> None:

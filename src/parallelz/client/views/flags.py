@@ -154,7 +154,7 @@ def lasting_options(view: Any) -> TaskOptions | None:  # noqa: ANN401 - a `View`
         k.field: k.send(values[name]) for name, k in options_of(kind).items() if name in values
     }
     fields: dict[str, Any] = {name: each for name, each in sent.items() if each is not None}
-    fields["host_retries"] = values.get("_host_retries", 0)
+    fields["host_retries"] = view._mode.host_retries
     lasting = TaskOptions(**fields, engine_ids=view.targets if view.balanced else None)
     return None if lasting == TaskOptions() else lasting
 

@@ -31,6 +31,7 @@ from parallelz.client.maps.arguments import (
     read_strictly,
     refuse_cache,
 )
+from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import (
     Columns,
     Sliceable,
@@ -85,6 +86,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pitfalls.linter import check_cached_chunks, watching_variables
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.tags import TagValue
@@ -142,7 +144,7 @@ class View(ABC):
     _streams: Streams | None = None
     _cache: Cache | None = None
     _pool_steps: Initializers | None = None
-    _copies: bool | None = None  # the option `copy` of `parallelz.map`; None: for other calls
+    _mode = DEFAULT_MODE  # of its maps
     _history_start = 0  # how many tasks the program has removed from `history`
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
@@ -271,6 +273,16 @@ class View(ABC):
         `set_flags`.
         """
         return copy.copy(self).set_flags(**flags)
+
+    def _with_mode(self, mode: MapMode) -> Self:
+        """Return a copy of the view whose maps behave as `mode` says."""
+        view = copy.copy(self)
+        view._mode = mode
+        return view
+
+    def _map_function(self, f: UserFunction, sequences: Columns) -> MapFunction:
+        is_cached = self._cache is not None
+        return MapFunction(self._connection, self._mode, f, sequences, is_cached=is_cached)
 
     def marked(self, label: str | None, tags: object, **others: object) -> Self:
         """Return this view, or a copy with those of these flags that are not None."""
@@ -494,12 +506,14 @@ class View(ABC):
                 "fail_fast ends the map at the first exception, and return_exceptions collects"
                 " all of them: choose one"
             )
+        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
+        function = view._map_function(f, sequences)
+        f = function.sent
         sequences = tuple(map(watching_variables, sequences, repeat(f)))
         if strict:
             sequences = read_strictly(sequences)
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
-        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
         view._check_pitfalls(f, sequences, size)
         how = MapOptions(
             ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
@@ -510,12 +524,12 @@ class View(ABC):
         if save_as is not None:
             return view._map_saved(save_as, f, kind, sequences, how)
         if view._cache is not None:
-            return view._cached_calls(f, kind).map(sequences, **how)
+            return view._cached_calls(f, kind).map(function, sequences, **how)
         sequences = as_arguments(sequences)
-        if view._copies is not None:
+        if view._mode.copies is not None:
             from parallelz.client.maps.passing import passed
 
-            f, sequences = passed(self._connection, f, sequences, copies=view._copies)
+            f, sequences = passed(function, f, sequences)
         return view._map(f, kind, sequences, size, how)
 
     def _check_map(
@@ -783,24 +797,26 @@ class View(ABC):
 
         refuse("imap", others)
         self._check_map("imap", f, sequences, bound, strict, label, seed)
+        view = self.marked(label, tags, seed=seed, cache=cache)
+        function = view._map_function(f, sequences)
+        f = function.sent
         if strict:
             sequences = read_strictly(sequences)
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
-        view = self.marked(label, tags, seed=seed, cache=cache)
         limit = limit_of(max_outstanding, self.__len__)
         view._check_pitfalls(f, sequences, chunksize)
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
             watched = [watching_variables(each, f) for each in sequences]
-            return view._cached_calls(f, kind).imap(watched, limit, **how)
+            return view._cached_calls(f, kind).imap(function, watched, limit, **how)
         sent = f
-        if view._copies is False:  # otherwise each item is captured when it is read
-            sent, sequences = passed(self._connection, f, sequences, copies=False)
-        submit = submitter_of(self._connection, sent, view._submitter())
+        if view._mode.copies is False:  # otherwise each item is captured when it is read
+            sent, sequences = passed(function, f, sequences)
+        submit = submitter_of(function.fixed, sent, view._submitter())
         feed = Feed(
             self._connection.ledger,
-            timing_copies(self._connection, sequences, submit) if view._copies else submit,
+            timing_copies(self._connection, sequences, submit) if view._mode.copies else submit,
             sequences,
             chunksize,
             view._streams,

@@ -68,6 +68,7 @@ from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
+from parallelz.options.map_mode import MapMode
 from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.buffers import Buffer, SharedBuffer
@@ -75,6 +76,7 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import CancelTasks, LinkName, Message, TaskOptions
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX
+from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.lazy_input.passive import are_passive
@@ -263,10 +265,14 @@ class Connection:
         inbox.linter = self.linter
         self.copies_notice = inbox.copies_notice
         inbox.kept_messages = bulk.sender.kept_messages
-        self.debuggers = inbox.debuggers = Debuggers(
-            self.pump.put_control, registration, self.linter
-        )
+        self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, registration)
         self.pump.start()
+
+    def serve(self, mode: MapMode, heritage: Heritage | None) -> None:
+        """Declare that the engines only run maps of this mode, and what they have inherited."""
+        self.linter.mode = mode
+        self.definitions.heritage = heritage
+        self.debuggers.is_reachable = not mode.fresh_workers
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(NOT_SENT)

@@ -11,7 +11,6 @@ import msgspec
 
 from parallelz.client.wire.registration import Registration
 from parallelz.ids import EngineId, TaskId
-from parallelz.pitfalls.linter import Linter
 from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
 from parallelz.system.output import streams
 
@@ -46,24 +45,22 @@ class Debuggers:
         Sends a message on `control`.
     registration
         Knows how many tasks this client has submitted.
-    linter
-        Knows whether this is the client of `parallelz.map`, whose user has no ``rc.debug``.
 
     Attributes
     ----------
     stopped
         Tasks that wait for a user to open their debugger, the oldest first. Only the thread
         that receives messages adds tasks, and the one that opens a debugger removes its task.
+    is_reachable
+        Whether the user has the client, and so can call ``rc.debug``.
     """
 
-    def __init__(
-        self, send: Callable[[Message], object], registration: Registration, linter: Linter
-    ) -> None:
+    def __init__(self, send: Callable[[Message], object], registration: Registration) -> None:
         self.stopped: dict[TaskId, Debugged] = {}
         self._open: dict[TaskId, Debugged] = {}
         self._send = send
         self._registration = registration
-        self._linter = linter
+        self.is_reachable = True
         self._is_announcing = self._has_skipped = False
 
     def take(self, message: DebuggerSaid) -> None:
@@ -119,7 +116,7 @@ class Debuggers:
         self._send(TellDebugger(debugged.task_id, debugged.engine_id, what, text))
 
     def _announce_soon(self) -> None:
-        if not (self._is_announcing or self._linter.is_for_one_call):
+        if self.is_reachable and not self._is_announcing:
             self._is_announcing = True
             timer = threading.Timer(NOTICE_DELAY_S, self._announce)
             timer.daemon = True

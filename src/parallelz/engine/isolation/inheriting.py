@@ -60,7 +60,7 @@ def begin_supervisor(
     internals.stop_recording_warnings()  # nobody would read this copy of the list
     if resources is not None:
         resources.begin_supervisor(heritage.substitute)
-    is_captured = heritage.is_for_one_call
+    is_captured = heritage.mode.fresh_workers
     has_own_streams = not is_captured and _has_own_streams()
     program = Program(
         heritage.names, open_descriptors(), has_own_streams, is_captured, resources

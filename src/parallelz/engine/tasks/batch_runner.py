@@ -427,7 +427,7 @@ class BatchRunner:
             batch.calls = load_calls(batch.items, place, count)
         if defined.rows is not None:
             return function, map(partial(_row_of, defined), batch.calls)
-        wants_writable = defined.is_for_loop or writable_arrays.is_for_all_calls
+        wants_writable = defined.mode.writable_arrays or writable_arrays.is_for_all_calls
         if wants_writable and not isinstance(batch.items, Numbers | RangeCalls):
             function = partial(writable_arrays.call_with_writable, function)
         return function, batch.calls

@@ -185,7 +185,7 @@ class Runner:
         self.monitor.note_error(error)
         earlier, self._earlier_values = self._earlier_values, None
         item = -1 if earlier is None else len(earlier)
-        if task.function is None or not task.function.is_for_loop:
+        if task.function is None or not task.function.mode.partial_chunks:
             earlier = None
         arguments, self.failed_arguments = self.failed_arguments, ()
         try:  # this may run the user's code
@@ -349,12 +349,12 @@ class Runner:
             kind, args, kwargs, function = joint
             defined.adopt_globals()
             self.is_disturbed = True  # the next task needs the usual global values again
-        wants_writable = defined.is_for_loop or writable_arrays.is_for_all_calls
+        wants_writable = defined.mode.writable_arrays or writable_arrays.is_for_all_calls
         if (kwargs and kwargs.pop(WRITABLE, False)) or wants_writable:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
         if defined.rows is not None:
             args = defined.rows.arguments(kind, args)
-        if defined.is_for_loop:
+        if defined.mode.copies is not None:
             note_copy(defined, since_s)
         return function, (kind, args, kwargs)
 

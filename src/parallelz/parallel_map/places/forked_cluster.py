@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.workers import Workers, serving
 from parallelz.pitfalls.linter import check_open_files
@@ -21,7 +22,8 @@ def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterat
     """Start the cluster, and yield its engines. See `serving` for `started`."""
     roots = [call.f, *call.sequences]
     copies = call.copy or not are_in_memory(call.sequences)
-    forks = Forks(own.cluster, roots, is_for_one_call=True, context=call.context, copies=copies)
+    mode = FRESH_LOOP_MODE._replace(copies=copies)
+    forks = Forks(own.cluster, roots, mode=mode, context=call.context)
     own.after_stop(forks.heritage.close)
     assert forks.resources is not None
     files = forks.resources.files

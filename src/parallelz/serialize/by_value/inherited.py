@@ -30,6 +30,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.ids import Digest
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.by_value.contents import (
     CODE,
@@ -115,8 +116,8 @@ class Heritage:
         Further objects, which forks use as they were.
     others
         From `scan_program`.
-    is_for_one_call
-        Whether the forks only serve a call that follows at once, so that nothing is compared.
+    mode
+        With `fresh_workers`, the forks only serve one map, so nothing is compared.
     may_overlap
         Whether what is pickled may contain members of the inherited values. If not, these
         values are not even read. Only for one call can this be known.
@@ -138,10 +139,10 @@ class Heritage:
         roots: Iterable[object],
         others: list[object],
         *,
-        is_for_one_call: bool = False,
+        mode: MapMode = DEFAULT_MODE,
         may_overlap: bool = True,
     ) -> None:
-        self.is_for_one_call, self.may_overlap = is_for_one_call, may_overlap
+        self.mode, self.may_overlap = mode, may_overlap
         self.token = secrets.token_hex(8)
         self.names = script_globals()
         self.modules = user_modules.current()
@@ -152,7 +153,7 @@ class Heritage:
         own = filter(None, map(sys.modules.get, self.modules.sources))
         values = [*roots, *self.names.values(), *(k for m in own for k in vars(m).values())]
         generator_kinds = _generator_kinds()
-        generators = [] if is_for_one_call else _of_kinds(others, generator_kinds)
+        generators = [] if mode.fresh_workers else _of_kinds(others, generator_kinds)
         self._generator_states = {id(each): _state_of(each) for each in generators}
         self._reseeded: set[int] | None = None  # None until the reference fork names them
         # Weak if possible, so that the program can still free its arrays and close its files.
@@ -169,7 +170,7 @@ class Heritage:
         self._before: dict[int, Digests | None] = {}
         self._lock = threading.Lock()
         self.is_fork = False
-        if not is_for_one_call:
+        if not mode.fresh_workers:
             self._start_reference_fork()
         _heritages[self.token] = self
 
@@ -193,7 +194,7 @@ class Heritage:
 
     def _is_heritable(self, obj: Any) -> bool:  # noqa: ANN401 - a function or class
         is_of_module = type(obj) is FunctionType and obj.__globals__ is not self.names
-        if is_of_module and not self.is_for_one_call:
+        if is_of_module and not self.mode.fresh_workers:
             # Those of the user's modules go by value, because their globals may have changed.
             home = obj.__globals__.get("__name__")
             if "__wrapped__" not in vars(obj) or home in (*MAIN_MODULES, *self.modules.sources):
@@ -202,7 +203,7 @@ class Heritage:
 
     def close(self) -> None:
         """End the reference fork. Results can still refer to code afterwards."""
-        if not self.is_for_one_call:
+        if not self.mode.fresh_workers:
             with self._lock, contextlib.suppress(ProcessLookupError):
                 self._line.close()
                 send_signal(self._reference_pid, SIGKILL)
@@ -253,7 +254,7 @@ class Heritage:
 
     def changes_of(self, obj: object, now: Digests) -> set[str]:
         """Return the parts of an object whose digests were different at the fork."""
-        if self.is_for_one_call:
+        if self.mode.fresh_workers:
             return set()
         self.fetch_digests([obj])
         before = self._before.get(id(obj)) or {}
@@ -409,7 +410,7 @@ class Comparison:
 
     def _read(self, value: object) -> Reading:
         contents = self.contents.of(value)
-        if self.heritage.is_for_one_call and not contents.opaque:
+        if self.heritage.mode.fresh_workers and not contents.opaque:
             return Reading(UNREAD, contents.members, contents.code)
         return read(value, self.contents.of)
 
@@ -458,7 +459,11 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
 def prepare_for(function: object) -> None:
     """Have the reference fork read a function's code and globals before the program does."""
     comparison = current.get()
-    if comparison is None or comparison.heritage.is_fork or comparison.heritage.is_for_one_call:
+    if (
+        comparison is None
+        or comparison.heritage.is_fork
+        or comparison.heritage.mode.fresh_workers
+    ):
         return
     code = list(filter(is_code_by_value, walk(function)))
     named = (

@@ -225,7 +225,7 @@ def _reduce_function(
     found = inherited.reference(function)
     log = pickled_functions.get()
     if found and (found.heritage.is_fork or function.__globals__ is not found.heritage.names):
-        if log is not None and found.heritage.is_for_one_call and is_own(home):
+        if log is not None and found.heritage.mode.fresh_workers and is_own(home):
             log.setdefault(function, PickledFunction(function, names, [*names]))
         return found.reduced()  # in a result, or with the globals that the fork has
     for content in () if found else cells.values():

@@ -30,6 +30,7 @@ import msgspec
 
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, digest_of
+from parallelz.options.map_mode import DEFAULT_MODE, LOOP_MODE
 from parallelz.protocol.buffers import (
     Buffer,
     SharedBuffer,
@@ -178,12 +179,14 @@ def observed(definition: Definition, expected: bytes) -> Definition:
     return _wrapped(definition, partial(_Observed, expected), definition.parts)
 
 
-def for_loop(definition: Definition, assigned: Collection[str], map_id: str) -> Definition:
-    """Return the definition of the same function; see `DefinedFunction.is_for_loop`.
+def with_loop_mode(
+    definition: Definition, assigned: Collection[str], map_id: str
+) -> Definition:
+    """Return the definition of the same function, whose tasks run in `LOOP_MODE`.
 
     The globals in `assigned` get the program's values again, once for each `map_id`.
     """
-    wrap = partial(_ForLoop, sorted(assigned), map_id if assigned else "")
+    wrap = partial(_WithLoopMode, sorted(assigned), map_id if assigned else "")
     return _wrapped(definition, wrap, definition.parts)
 
 
@@ -257,13 +260,16 @@ class _WithProgramSeeds(NamedTuple):
     buffers: Sequence[memoryview]
 
 
-class _ForLoop(NamedTuple):
+class _WithLoopMode(NamedTuple):
     """A pickled function of `parallelz.map`."""
 
     assigned: Sequence[str]
     map_id: str  # only changes the digest, so that engines load it again
     data: bytes
     buffers: Sequence[memoryview]
+
+
+_ForLoop = _WithLoopMode  # its name in the pickles of 0.6.0
 
 
 class _WithRows(NamedTuple):
@@ -310,9 +316,8 @@ class DefinedFunction:
         What the client expects, if it caches the results. Known after `resolve`.
     program_seeds
         The modules whose generators the program of a map has seeded. Known after `resolve`.
-    is_for_loop
-        Whether its tasks get writable arrays, and a chunk that fails reports the results of its
-        earlier items. Known after `resolve`.
+    mode
+        How its tasks run. Known after `resolve`.
     rows
         Has the data that its calls refer to. Known after `resolve`.
     copies
@@ -333,7 +338,7 @@ class DefinedFunction:
         self.has_parts = bool(self._parts)
         self.expected = b""
         self.program_seeds: Sequence[str] = ()
-        self.is_for_loop = False
+        self.mode = DEFAULT_MODE
         self.rows: Rows | None = None
         self.copies = True
         self.copy_time = CopyTime()
@@ -514,14 +519,16 @@ class DefinedFunction:
             self.program_seeds = loaded.modules
         elif type(loaded) is _WithRows:
             self._take_rows(loaded.source)
-        elif type(loaded) is _ForLoop:
-            self.is_for_loop = True
+        elif type(loaded) is _WithLoopMode:
+            self.mode = LOOP_MODE
             self._injected_globals.unassign(loaded.assigned)
         else:
             return None
         return Payload(loaded.data, loaded.buffers)
 
     def _take_rows(self, source: RowSource) -> None:
+        if source.copies is None:  # 0.6.0 has stored it
+            source = source._replace(copies=not source.map_id)
         if isinstance(source.shared, tuple):
             self.rows = Rows(source, Payload(*source.shared))
         elif source.shared:
@@ -529,7 +536,7 @@ class DefinedFunction:
         elif source.columns or source.is_carried:
             self.rows = Rows(source, None)
         self.has_parts = any(each != source.shared for each in self._parts)
-        self.copies = not source.map_id
+        self.copies = bool(source.copies)
         if not self.copies:
             for earlier in [*_with_one_copy]:
                 earlier.clear()

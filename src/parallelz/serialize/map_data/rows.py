@@ -33,6 +33,8 @@ class RowSource(NamedTuple):
         The pickles of the shared values; if they are large, the digest of their part.
     shared_ids
         The ids of these values in `columns`.
+    copies
+        As in `MapMode`.
     """
 
     map_id: str = ""
@@ -40,13 +42,14 @@ class RowSource(NamedTuple):
     is_carried: bool = False
     shared: tuple[bytes, Sequence[memoryview]] | Digest | None = None
     shared_ids: Sequence[int] = ()
+    copies: bool | None = None
 
 
 class Rows:
     """The rows of one map; `shared` is the payload that `source` has or names."""
 
     def __init__(self, source: RowSource, shared: Payload | None) -> None:
-        self.copies = not source.map_id
+        self.copies = source.copies
         self._source, self._shared, self._columns = source, shared, source.columns
         self._placeholders = {key: SharedValue(n) for n, key in enumerate(source.shared_ids)}
 

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence, Set
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable, Iterable, Sequence, Set
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
@@ -21,6 +19,7 @@ import msgspec
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.versions import PackageVersions
 from parallelz.ids import Digest
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pitfalls.linter import Linter, seeded_by_program
 from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
 from parallelz.protocol.envelope import Item
@@ -34,8 +33,8 @@ from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.cache import DefinitionCache, large_globals_of, name_of
 from parallelz.serialize.functions.definitions import (
     Definition,
-    for_loop,
     with_classes,
+    with_loop_mode,
     with_program_seeds,
 )
 from parallelz.serialize.functions.large_values import LargeValues
@@ -60,21 +59,6 @@ LOOP_COUNT_MAX = 30
 
 UserFunction = Callable[..., object] | Reference
 """What users can call on engines."""
-
-
-_is_for_loop = ContextVar("is_for_loop", default=False)
-changes_of_loop: ContextVar[ModuleChanges | None] = ContextVar("changes_of_loop", default=None)
-
-
-@contextmanager
-def defining_for_loop(changes: ModuleChanges | None = None) -> Iterator[None]:
-    """Mark the functions that the block submits; see `DefinedFunction.is_for_loop`."""
-    token, changes_token = _is_for_loop.set(True), changes_of_loop.set(changes)
-    try:
-        yield
-    finally:
-        _is_for_loop.reset(token)
-        changes_of_loop.reset(changes_token)
 
 
 def _assigned_by(function: object) -> set[str]:
@@ -199,25 +183,36 @@ class Definitions:
             self._reset_count += 1
             self.variables.reset_written()
 
-    def of(self, function: Function) -> Definition:
-        """Return the definition of a function in its current state, with the initializers."""
+    def of(
+        self,
+        function: Function,
+        mode: MapMode = DEFAULT_MODE,
+        changes: ModuleChanges | None = None,
+    ) -> Definition:
+        """Return the definition of a function in its current state, with the initializers.
+
+        `mode` and `changes` are those of its map.
+        """
         if isinstance(function, Fixed):
             return function.definition
-        definition = self.plain(function)
-        if _is_for_loop.get():
-            if self.heritage is None and (changes := changes_of_loop.get()):
-                definition = changes.added_to(definition)
+        definition = self.plain(function, mode)
+        if changes is not None and self.heritage is None:
+            definition = changes.added_to(definition)
+        if mode.fresh_globals:
             assigned = _assigned_by(function) if self._reset_count else ()
-            definition = for_loop(definition, assigned, f"{self._owner}/{self._reset_count}")
+            map_id = f"{self._owner}/{self._reset_count}"
+            definition = with_loop_mode(definition, assigned, map_id)
             if modules := seeded_by_program():
                 definition = with_program_seeds(definition, modules)
         return self.initializers.wrap(definition) if self.initializers.entries else definition
 
-    def plain(self, function: UserFunction | Definition) -> Definition:
+    def plain(
+        self, function: UserFunction | Definition, mode: MapMode = DEFAULT_MODE
+    ) -> Definition:
         """Return the definition of a function in its current state, without initializers."""
         started_s = time.monotonic()
         known = self._cache.known(function)
-        if known is not None and not self._linter.is_outdated(known, _is_for_loop.get):
+        if known is not None and not self._linter.is_outdated(known, mode):
             if time.monotonic() - started_s > CHECK_S_MAX and self._cache.is_large(function):
                 self._warn_of_slow_checks(function, known, started_s)
             self._linter.check_surroundings(function, known, started_s)
@@ -229,9 +224,9 @@ class Definitions:
             raise TypeError(f"f must be callable, not {type(function)}")
         with self._cache_lock, comparing(self.comparison()):
             if isinstance(function, dependent):
-                return function.definition(self.plain)
+                return function.definition(partial(self.plain, mode=mode))
             started_s = time.monotonic()
-            definition = self._checked(function)
+            definition = self._checked(function, mode)
         sent = self.initializers.wrapped if self.initializers.entries else self.kept
         if time.monotonic() - started_s > CHECK_S_MAX and definition.digest in sent:
             self._warn_of_slow_checks(function, definition, started_s)
@@ -239,11 +234,11 @@ class Definitions:
         self._linter.check_surroundings(function, definition, started_s)
         return definition
 
-    def _checked(self, function: UserFunction) -> Definition:
+    def _checked(self, function: UserFunction, mode: MapMode) -> Definition:
         try:
             definition = self._linter.checking(self._cache.definition_of, function)
             if not isinstance(function, Reference):
-                self._linter.check_function(function, definition, is_loop=_is_for_loop.get())
+                self._linter.check_function(function, definition, mode)
         except CorrectnessWarning:  # the user wants an error, also at the next attempt
             self._cache.discard(function)
             raise

@@ -1,0 +1,65 @@
+"""The function of one map, with the parts of the program that its mode sends along."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.options.map_mode import MapMode
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.modules import user_modules
+
+if TYPE_CHECKING:
+    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+
+
+class MapFunction:
+    """Defines the function of one map. A lazy map keeps this, which checks its later items.
+
+    Parameters
+    ----------
+    is_cached
+        Then `sent` is the plain function, because the cache adds the parts of the script that
+        its keys cover; see `CallKeys.shipped`.
+
+    Attributes
+    ----------
+    sent
+        The function with the parts of the script that it may look up.
+    changes
+        What the program has changed in its modules. None: the map does not bring that.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        mode: MapMode,
+        function: Any,  # noqa: ANN401 - any callable
+        sequences: Sequence[Iterable[object]],
+        *,
+        is_cached: bool = False,
+    ) -> None:
+        self.connection, self.mode = connection, mode
+        self.changes: ModuleChanges | None = None
+        if mode.module_changes and user_modules.current().sources:
+            from parallelz.client.wire.outgoing import module_changes  # slow to import
+
+            self.changes = module_changes.ModuleChanges(function, sequences, connection.linter)
+        self.sent = function
+        if mode.script_names and not is_cached:
+            self.sent = with_script(function, connection.definitions.heritage)
+
+    def definition_of(self, function: Function) -> Definition:
+        """Return the definition of `sent`, or of a function that stands for it."""
+        return self.connection.definitions.of(function, self.mode, self.changes)
+
+    def fixed(self, function: Function) -> Fixed:
+        """Return the same as `Connection.fixed` does, for several calls."""
+        if not isinstance(function, Fixed):
+            definition = self.definition_of(function)
+            ids = self.connection.definitions.ids_reached_by(function)
+            function = Fixed(definition, function, ids)
+        return self.connection.fixed(function)
