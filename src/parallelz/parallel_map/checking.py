@@ -18,7 +18,7 @@ from parallelz.parallel_map.comparing import RELATIVE_TOLERANCE, Difference, dif
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
 from parallelz.serialize.reducers.arrays import array_type
-from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.output.safe_writes import write_news, write_safely
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python.event_loop import awaited
 from parallelz.warning_categories import CorrectnessWarning
@@ -113,13 +113,13 @@ class Check:
             if each.place not in varying:
                 warn_user(self._warning(number, each) + omitted, CorrectnessWarning)
                 return
-        verdict = "nothing could be compared"
         if found and "" not in varying:
-            verdict = (
-                f"the map agrees with plain calls for {counted(len(found), 'item')}"
-                f" (floats within a relative {RELATIVE_TOLERANCE:g})"
+            write_news(
+                f"check: the map agrees with plain calls for {counted(len(found), 'item')}"
+                f" (floats within a relative {RELATIVE_TOLERANCE:g}).{omitted}\n"
             )
-        write_safely("stderr", f"check: {verdict}.{omitted}\n")
+        else:
+            write_safely("stderr", f"check: nothing could be compared.{omitted}\n")
 
     def _warning(self, number: int, difference: Difference) -> str:
         source = "on a worker"

@@ -48,13 +48,11 @@ def add_results(error: BaseException, results: dict[int, object]) -> None:
         attributes[name] = results
     if not results or is_on_engine():
         return
-    advice = f", which this exception has as a dict, by item number: error.{name}"
+    them = "it" if len(results) == 1 else "them"
+    advice = f"Catch this error to get {them} from error.{name}"
     if _has_prompt():
-        advice = (
-            ". A dict keeps them by item number, until you free them with its clear() or"
-            f" another map stops early. To get it, run: {_call_to_type()}"
-        )
-    error.add_note(f"{counted(len(results), 'result')} had finished{advice}")
+        advice = f"Get {them} with {_call_to_type()}"
+    error.add_note(f"{counted(len(results), 'result')} had finished. {advice}.")
 
 
 def _has_prompt() -> bool:

@@ -16,6 +16,7 @@ from parallelz.client.results.task_group import CANCEL_GRACE_S, TaskRef, cancel_
 from parallelz.client.view_pool.jobs import Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.connection import Connection
+from parallelz.cluster.for_pools import config_of
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.pool.cluster_pool import finish_workers
@@ -77,6 +78,8 @@ def serving(
     connection.serve(FRESH_LOOP_MODE, heritage)
     first_id = min(client.ids, default=0) if len(client.ids) == own.size else 0
     add_step(connection, builtin_task("name_worker"), (PLAIN, (first_id,), {}), [])
+    if (config := config_of(own.cluster)) is not None and config.cluster.engines == "local":
+        connection.ledger.number_from_0()  # on other hosts, the real ids lead to the logs
     jobs, pid = Jobs(connection, started.pop_all().close), os.getpid()
 
     def end() -> None:

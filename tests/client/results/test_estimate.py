@@ -48,7 +48,7 @@ def test_bar_counts_down_while_no_task_ends(monkeypatch: pytest.MonkeyPatch) -> 
     with Bar(3, "task", done=1) as bar:
         for bar.left_s in (61, 60):
             bar.show()
-    lefts = re.findall(r"1/3 \[00:0\d<([0-9:?]+),", terminal.getvalue())
+    lefts = re.findall(r"1/3 \[00:0\d<([0-9:?]+)\]", terminal.getvalue())
     assert lefts[:3] == ["?", "01:01", "01:00"]
 
 

@@ -57,6 +57,20 @@ def test_a_script_keeps_the_cluster_of_its_second_map_with_new_engines(tmp_path)
 
 
 @pytest.mark.usefixtures("at_a_prompt")
+def test_errors_count_the_workers_of_each_map_from_0():
+    def fail(how):
+        return os._exit(3) if how == "crash" else 1 / 0
+
+    for _ in range(2):
+        with pytest.raises(ZeroDivisionError, match=r"^\[0:fail\]"):
+            quiet_map(fail, ["raise"], n=1, context="spawn")
+    hows = ["crash", "crash", "raise"]
+    *crashes, error = quiet_map(fail, hows, n=1, context="spawn", return_exceptions=True)
+    assert [str(each).partition(" (pid")[0] for each in crashes] == ["engine 0"] * 2
+    assert error.engine_id == 0
+
+
+@pytest.mark.usefixtures("at_a_prompt")
 def test_a_cluster_that_differs_or_is_dead_is_replaced_silently(monkeypatch, tmp_path, caplog):
     def kill_controller():
         controller = kept_cluster.keeper._idle.own.cluster.controller

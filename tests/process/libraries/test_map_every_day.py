@@ -157,14 +157,17 @@ def test_a_prompt_keeps_finished_results(client, monkeypatch):
 
     monkeypatch.setattr(finished, "running_shell", lambda: None)
     monkeypatch.setattr(finished, "is_interactive", lambda: True)
-    assert advice_after([1, 0]).endswith("import parallelz; parallelz.finished_results()")
+    assert advice_after([1, 0]).endswith("import parallelz; parallelz.finished_results().")
     monkeypatch.setattr(sys.modules["__main__"], "pz", parallelz, raising=False)
-    assert advice_after([2, 3, 0]).endswith(": pz.finished_results()")
+    assert (
+        advice_after([2, 3, 0])
+        == "2 results had finished. Get them with pz.finished_results()."
+    )
     advice_after([0])
     assert parallelz.finished_results() == {0: 3, 1: 2}
     parallelz.finished_results().clear()
     monkeypatch.setattr(finished, "is_interactive", lambda: False)
-    assert advice_after([1, 0]).endswith("error.results")
+    assert advice_after([1, 0]).endswith("to get it from error.results.")
     with pytest.warns(parallelz.UsageWarning, match="In a script"):
         assert parallelz.finished_results() == {}
 

@@ -103,7 +103,7 @@ def test_streams_of_several_have_headings(
     with result.stream_output():
         result.get(TIMEOUT_S)
     shown = capsys.readouterr().out
-    assert sorted(shown.splitlines()) == ["[stdout:0] ", "[stdout:1] ", "word", "word"]
+    assert sorted(shown.splitlines()) == ["[stdout:0] word", "[stdout:1] word"]
 
 
 def test_a_heading_does_not_stand_behind_an_unfinished_line_of_the_other_stream(
@@ -120,8 +120,8 @@ def test_a_heading_does_not_stand_behind_an_unfinished_line_of_the_other_stream(
     result = dv.apply_async(show)
     with result.stream_output():
         result.get(TIMEOUT_S)
-    expected = ["50%", "50%", "[stderr:0] ", "[stderr:1] ", "[stdout:0] ", "[stdout:1] "]
-    assert sorted(terminal.getvalue().split("\n")) == [*expected, "word", "word"]
+    expected = ["[stderr:0] 50%", "[stderr:1] 50%", "[stdout:0] word", "[stdout:1] word"]
+    assert sorted(terminal.getvalue().split("\n")) == expected
 
 
 def test_what_ended_before_is_shown_too(

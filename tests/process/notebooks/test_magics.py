@@ -70,9 +70,11 @@ def test_what_all_engines_print_is_shown_once(
 ) -> None:
     rc[:].scatter("rank", range(2), flatten=True, block=True)
     run("%px print('same')")
-    assert capsys.readouterr().out == "[stdout:0-1] \nsame\n"
+    assert capsys.readouterr().out == "[stdout:0-1] same\n"
     run("%px print(rank)")
-    assert capsys.readouterr().out == "[stdout:0] \n0\n[stdout:1] \n1\n"
+    assert capsys.readouterr().out == "[stdout:0] 0\n[stdout:1] 1\n"
+    run("%px print('a table\\nof two lines')")
+    assert capsys.readouterr().out == "[stdout:0-1] \na table\nof two lines\n"
 
 
 class Terminal:
@@ -101,7 +103,7 @@ def test_output_is_shown_while_the_engines_run(
         "%%px --targets [0]\nimport os, time\nprint('begun')\nwhile not os.path.exists(go):\n"
         "    time.sleep(0.01)\nprint('end')"
     )
-    assert terminal.shown == "[stdout:0] \nbegun\nend\n"
+    assert terminal.shown == "[stdout:0] begun\nend\n"
 
 
 @pytest.mark.parametrize(
@@ -137,7 +139,7 @@ def test_a_cell_that_does_not_block_returns_its_result(
     assert run("kept") is result
     capsys.readouterr()
     run("%pxresult")
-    assert starts(capsys) == ["[stdout:0-1]", "here", "Out[0:", "Out[1:"]
+    assert starts(capsys) == ["[stdout:0-1]", "Out[0:", "Out[1:"]
     run("%pxresult --group-outputs engine")
     assert starts(capsys) == ["[stdout:0]", "[stdout:1]", "Out[0:", "Out[1:"]
 
@@ -188,7 +190,7 @@ def test_ctrl_c_interrupts_the_engines_and_gives_the_prompt_back(
         "%%px --targets [0]\nimport time\ntry:\n    print('begun')\n    time.sleep(60)\n"
         "finally:\n    print('saved')"
     )
-    assert terminal.shown == "[stdout:0] \nbegun\nsaved\n"
+    assert terminal.shown == "[stdout:0] begun\nsaved\n"
     assert "Received Keyboard Interrupt. Sending signal SIGINT" in capsys.readouterr().err
     assert rc[:].pull("kept", block=False).get(TIMEOUT_S) == [1, 1]
 

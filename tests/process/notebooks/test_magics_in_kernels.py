@@ -39,6 +39,8 @@ class Notebook:
     ----------
     displays
         What the last cell has displayed, by kind.
+    streams
+        The names of the streams to which it has written.
     widgets
         The state of each widget that the browser would show.
     answers
@@ -56,11 +58,13 @@ class Notebook:
         """Run a cell; return the texts below it, and the reply of the kernel."""
         texts: dict[str, str] = {}
         self.displays: list[dict[str, str]] = []
+        self.streams: set[str] = set()
 
         def take(message: dict[str, Any]) -> None:
             kind, content = message["msg_type"], message["content"]
             if kind == "stream":
                 name = content["name"]
+                self.streams.add(name)
                 texts[name] = texts.get(name, "") + content["text"]
             elif kind in ("display_data", "update_display_data"):
                 name = content["transient"].get("display_id", message["msg_id"])
@@ -137,12 +141,30 @@ def test_the_output_of_each_engine_stays_together(notebook: Notebook, rc: Client
     steps = ["".join(f"\n{rank} {step}" for step in range(4)) for rank in range(2)]
     assert shown == [f"[stdout:0]{steps[0]}\n[stdout:1]{steps[1]}"]
     shown, _ = notebook.run("%px print('same')")
-    assert shown == ["[stdout:0-1]\nsame"]
+    assert shown == ["[stdout:0-1] same"]
+
+
+def test_hits_of_the_cache_do_not_look_like_errors(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(
+        "def mapped():\n    with parallelz.using(rc):\n"
+        f"        parallelz.map(abs, range(4), cache={str(tmp_path)!r})\nmapped()"
+    )
+    (found, bar), _ = notebook.run("mapped()")
+    assert (found, notebook.streams) == (
+        "Found 4 of 4 results of abs in the cache\n",
+        {"stdout"},
+    )
+    assert "4/4" in bar
+    assert "?" not in bar
+    notebook.run(
+        "import contextlib, io\nwith contextlib.redirect_stdout(io.StringIO()):\n    mapped()"
+    )
+    assert notebook.streams == {"stderr"}  # and not among the user's data
 
 
 def test_the_stop_button_interrupts_the_engines(notebook: Notebook, rc: Client) -> None:
     def stop(text: str) -> None:
-        if text == "[stdout:0-1]\nbegun":
+        if text == "[stdout:0-1] begun":
             notebook.press_stop()
 
     shown, reply = notebook.run(WAITING, stop)

@@ -66,7 +66,7 @@ from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
 from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
-from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.output.safe_writes import write_news
 from parallelz.warning_categories import CorrectnessWarning
 
 GROUP_MAX = 1024
@@ -206,8 +206,7 @@ class CachedCalls:
         places = [self._place(call)]
         if self._found_count and self._keys.digest not in self._use.said:
             self._use.said.add(self._keys.digest)  # once, because a loop may make many calls
-            write_safely(
-                "stderr",
+            write_news(
                 f"Found results of {self._name} in the cache, {len(self._shelf):,} in all\n",
             )
         return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
@@ -271,13 +270,13 @@ class CachedCalls:
         share = f"{self._found_count:,} of {self._count:,}"
         text = f"Found {share} results of {self._name} in the cache"
         if self._found_count:
-            write_safely("stderr", f"{text}\n")
+            write_news(f"{text}\n")
         elif self._count and (changes := self._reasons.changes or self._first_change):
-            write_safely("stderr", f"{text}: {changes}\n")
+            write_news(f"{text}: {changes}\n")
         elif self._count and self._reasons.is_known:
             moved = " or at other positions" if self._streams is not None else ""
             cause = f"the function is unchanged, but all items are new{moved}"
-            write_safely("stderr", f"{text}: {cause}\n")
+            write_news(f"{text}: {cause}\n")
         self._found_count = self._count = 0
 
     def _place(self, call: Call) -> TaskRef:

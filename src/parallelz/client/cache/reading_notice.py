@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.output.safe_writes import write_news
 
 SILENT_S = 2.0  # of processor time, so that a busy computer does not blame a small module
 
@@ -21,8 +21,7 @@ class ReadingNotice:
         """Note that this module is read next."""
         if not self._is_given and time.thread_time() - self._began_s >= SILENT_S:
             self._is_given = True
-            write_safely(
-                "stderr",
+            write_news(
                 f"The cache is reading the modules that {self._function_name} uses, to notice"
                 f" changes. It has reached {name}\n",
             )

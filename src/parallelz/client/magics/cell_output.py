@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
-from parallelz.client.results.output.display import KINDS, HeadedWriter
+from parallelz.client.results.output.display import KINDS, HeadedWriter, is_one_line
 from parallelz.client.results.output.live_lines import NotebookLines, live_lines
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.ids import ranges
@@ -206,7 +206,8 @@ class NotebookOutput(CellOutput):
                 for text, changing in zip(held.texts, self._changing, strict=True)
             ]
             for numbers, text in grouped(shown):
-                heading = f"[{kind}:{self._engines(numbers)}]\n" * self._writer.has_headings
+                gap = " " if is_one_line(text) else "\n"
+                heading = f"[{kind}:{self._engines(numbers)}]{gap}" * self._writer.has_headings
                 sections.append(heading + text + ("" if text.endswith("\n") else "\n"))
         return "".join(sections)
 

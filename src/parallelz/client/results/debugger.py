@@ -130,7 +130,7 @@ def converse(
     """
     debuggers = connection.debuggers
     show = show_output or _output_of(connection, debugged)
-    sys.stdout.write(f"[engine {debugged.engine_id}]\n")
+    sys.stdout.write(f"[engine {connection.ledger.shown_id(debugged.engine_id)}]\n")
     is_interrupted, is_open = False, True
     try:
         with _completing(connection, debugged):

@@ -174,8 +174,8 @@ def _value_of(ledger: Ledger, submission: Submission, index: int, method: str) -
             _pass_on_interrupt(error)
             raise SerializationError(
                 f"the result of task {submission.task_id(index)}, from engine"
-                f" {answer.engine_id}, cannot be made here: {type(error).__name__}:"
-                f" {text_of(error)}"
+                f" {ledger.shown_id(answer.engine_id)}, cannot be made here:"
+                f" {type(error).__name__}: {text_of(error)}"
             ) from error
         if type(value) is list and any(type(item) is FailedItem for item in value):
             where = _where(ledger, answer, method)
@@ -232,7 +232,9 @@ def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) ->
         case "lost":
             return errors.TaskLost(f"task {task_id} got lost: {error.evalue}")
         case "engine-lost":
-            return errors.EngineError(error.evalue)
+            engine, shown = answer.engine_id, ledger.shown_id(answer.engine_id)
+            text = error.evalue.replace(f"engine {engine} ", f"engine {shown} ", 1)
+            return errors.EngineError(text)
         case "timeout" if error.ename == "DependencyTimeout":
             return errors.DependencyTimeout(error.evalue)
         case "timeout":
@@ -250,7 +252,8 @@ def _where(ledger: Ledger, answer: Answer, method: str) -> dict[str, Any]:
     """Return the keywords of `rebuild` that say where an error was raised."""
     info = engine_of(ledger, answer.engine_id, answer.engine_uuid)
     host, pid = ("", 0) if info is None else (info.peer.host, info.peer.pid)
-    return {"engine": answer.engine_id, "method": method, "host": host, "pid": pid}
+    engine = ledger.shown_id(answer.engine_id)
+    return {"engine": engine, "method": method, "host": host, "pid": pid}
 
 
 def metadata_of(ledger: Ledger, submission: Submission, index: int) -> Metadata:

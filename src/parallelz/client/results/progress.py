@@ -140,6 +140,8 @@ class Bar:
         if left_s is None and rate and self._total:
             left_s = (self._total - self.done) / rate
         left = "?" if left_s is None else tqdm.format_interval(left_s)
+        if rate is None:  # tqdm would show "?task/s", also when the cache had all results
+            form = form.replace(", {rate_fmt}", "")
         is_terminal = self._lines is not None and not isinstance(self._lines, NotebookLines)
         text: str = tqdm.format_meter(
             self.done,

@@ -14,7 +14,7 @@ from parallelz.options.values import size_text
 from parallelz.store.log_files import Location, Stored, pieces_of, read_body
 from parallelz.store.saved_maps import ShelfName, new_log_name
 from parallelz.store.saved_requests import PAGE_BYTES, Entry, Range, Read, Scan, Verify, Write
-from parallelz.system.output import streams
+from parallelz.system.output.safe_writes import write_news
 
 QUIET_S = 2.0  # of waiting, until the first line of progress
 LINE_PERIOD_S_MAX = 30.0
@@ -46,7 +46,7 @@ class Meter:
             self._has_begun = not is_over
             self._due_s = self._waited_s + min(self._waited_s, LINE_PERIOD_S_MAX)
             done = size_text(min(self._done_bytes, self.total_bytes))
-            streams.write("stderr", f"{self._label}: {done} of {size_text(self.total_bytes)}\n")
+            write_news(f"{self._label}: {done} of {size_text(self.total_bytes)}\n")
 
 
 class _Stream(io.RawIOBase):

@@ -84,13 +84,18 @@ def _in_colour(prompt: str) -> str:
     return f"\x1b[31m{prompt}\x1b[0m" if has_colours else prompt
 
 
+def is_one_line(text: str) -> bool:
+    """Return whether output fits behind its heading; a table needs lines of its own."""
+    return "\n" not in text.removesuffix("\n")
+
+
 class HeadedWriter:
     """Writes to the current `sys.stdout` and `sys.stderr`.
 
     Parameters
     ----------
     has_headings
-        Whether to write a line such as ``[stdout:0]`` above the output of an engine.
+        Whether to write something like ``[stdout:0]`` before the output of an engine.
     """
 
     def __init__(self, *, has_headings: bool) -> None:
@@ -107,7 +112,7 @@ class HeadedWriter:
     def write(self, kind: str, engines: object, text: str) -> None:
         """Write to a stream; `engines` is the id of one engine, or a label for several."""
         if text:
-            self._begin(kind, kind, engines)
+            self._begin(kind, kind, engines, shares_line=is_one_line(text))
             streams.write(kind, text)
             self._is_at_line_start[kind] = text.endswith("\n")
 
@@ -145,11 +150,13 @@ class HeadedWriter:
             for line in text.splitlines()
         ]
 
-    def _begin(self, kind: str, stream_kind: str, engines: object) -> None:
+    def _begin(
+        self, kind: str, stream_kind: str, engines: object, *, shares_line: bool = False
+    ) -> None:
         """Write the heading of the output that follows, unless it is the current one."""
         heading = f"[{kind}:{engines}] "
         if not self.has_headings or heading == self._heading:
             return
         self.end_lines()
-        streams.write(stream_kind, f"{heading}\n")
+        streams.write(stream_kind, heading if shares_line else f"{heading}\n")
         self._heading = heading

@@ -19,7 +19,7 @@ from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
 from parallelz.system.output import streams
-from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.output.safe_writes import write_news, write_safely
 
 LINES_MAX = 1000
 LINES_PER_S = 10
@@ -143,7 +143,7 @@ class OutputEcho:
         """Report how much was omitted, and reset for the next call."""
         if self._equal:
             tasks = counted(len(self._equal), "more task")
-            write_safely("stderr", f"(Repeated output of {tasks} is not shown.)\n")
+            write_news(f"(Repeated output of {tasks} is not shown.)\n")
         if self._cut:
             tasks = counted(len(self._cut) + self._more_cut_count, "task")
             remedy = self._remedy(*next(iter(self._cut.items())))

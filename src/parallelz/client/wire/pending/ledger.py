@@ -128,6 +128,7 @@ class Ledger:
         self.engines: dict[EngineId, EngineInfo] = {}
         self.past_engines: dict[EngineId, EngineInfo] = {}
         self.causes: dict[EngineId, str] = {}  # why they left
+        self._shown_ids: dict[EngineId, EngineId] = {}  # see `number_from_0`
         self.welcomed = {"bulk": "", "control": ""}  # id of the controller, by link
         self.refusal = ""
         self.has_goodbye = False
@@ -307,7 +308,21 @@ class Ledger:
         if submission is not None:
             submission.show(number - submission.first_number, message)
 
+    def number_from_0(self) -> None:
+        """Let errors count the present engines from 0; a new one gets the lowest free number.
+
+        This is for workers that the user never addresses, and whose cluster had earlier ones.
+        """
+        self._shown_ids = {each: EngineId(number) for number, each in enumerate(self.engines)}
+
+    def shown_id(self, engine_id: EngineId) -> EngineId:
+        """Return the number by which errors name an engine."""
+        return self._shown_ids.get(engine_id, engine_id)
+
     def _join(self, engine: EngineInfo) -> None:
+        if self._shown_ids and engine.engine_id not in self._shown_ids:
+            free = {*range(len(self.engines) + 1)} - {*map(self.shown_id, self.engines)}
+            self._shown_ids[engine.engine_id] = EngineId(min(free))
         # Replace the dictionary, because other threads may be reading it.
         self.causes.pop(engine.engine_id, None)  # it may have returned after it was given up
         joined = {**self.engines, engine.engine_id: engine}
