@@ -28,7 +28,7 @@ from hypothesis import settings as hypothesis_settings
 from parallelz import settings
 from parallelz.engine.preloading import choice
 from parallelz.serialize.modules import program_settings
-from parallelz.system.imports import hook, notes
+from parallelz.system.imports import hook, snapshots
 from parallelz.system.processes.process_signals import HANG_UP
 
 if sys.platform != "win32":
@@ -262,11 +262,11 @@ def small_heap() -> Iterator[None]:
 @pytest.fixture(scope="module", autouse=True)
 def no_changes_of_other_tests() -> None:
     """Keep maps from shipping, or warning of, what earlier files have changed in helpers."""
-    found = notes.current()
-    changes = notes.changes_in(found.values(), notes.altered_ids(found.values()))
+    found = snapshots.current()
+    changes = snapshots.changes_in(found.values(), snapshots.altered_ids(found.values()))
     for name in {each.module for each in changes if not each.is_by_import}:
         found[name].discard()
-        hook._take_note(name, sys.modules[name], found[name].before)
+        hook._take_snapshot(name, sys.modules[name], found[name].before)
 
 
 def _left(test: pytest.Item) -> set[object]:

@@ -137,6 +137,11 @@ MOVED = {
     "pool.placement": "parallel_map.placement",
     "pool.start_notice": "parallel_map.start_notice",
     "pool.workers": "parallel_map.workers",
+    "serialize.functions.definitions:_WithShipment": (
+        "serialize.functions.definitions:_WithPatch"
+    ),
+    "serialize.module_state.shipment": "serialize.module_state.patch",
+    "serialize.module_state.shipment:Shipment": "serialize.module_state.patch:Patch",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

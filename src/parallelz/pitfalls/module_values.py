@@ -29,9 +29,9 @@ from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.structures.lru import LRU
-from parallelz.system.imports import notes, places
-from parallelz.system.imports.notes import Change, Node
+from parallelz.system.imports import places, snapshots
 from parallelz.system.imports.places import ATOMS, ATTRIBUTE
+from parallelz.system.imports.snapshots import Change, Node
 
 WATCHED_COUNT_MAX = 50
 """Looking at one variable takes a third of a microsecond."""
@@ -83,7 +83,7 @@ class ModuleVariables:
     def on_engines(self) -> Code:
         """Return the code that was sent, and so may have set variables there."""
         called = self._names.called
-        modules = [vars(sys.modules[name]) for name in notes.current()] if called else []
+        modules = [vars(sys.modules[name]) for name in snapshots.current()] if called else []
         named = (names[name] for names in modules for name in called & names.keys())
         in_cells = (each for each in named if type(each) is FunctionType)
         return Code([*self._sent.values(), *in_cells], self._names.assigned_members)
@@ -93,7 +93,7 @@ class ModuleVariables:
     ) -> Iterator[str]:
         """Yield a warning if `values`, which a function reads, are different on engines."""
         self.watches.pop(digest, None)
-        if notes.own_names:
+        if snapshots.own_names:
             self._note_sent(function, values)
         values = [k for k in values if is_own(k.module) and (k.is_imported or _importing(k))]
         watches = {
@@ -126,7 +126,7 @@ class ModuleVariables:
                 code = each.__code__
                 empty = tuple(CellType() for _ in code.co_freevars)
                 bare = FunctionType(code, each.__globals__, closure=empty)
-                self._sent.put(id(code), each if notes.node_of(each) else bare)
+                self._sent.put(id(code), each if snapshots.node_of(each) else bare)
 
     def _changes_of(self, read: ModuleValue) -> Iterator[Change]:
         """Yield the changes of a variable, and of the objects in it."""
@@ -134,12 +134,12 @@ class ModuleVariables:
         *classes, name = read.name.split(".")
         for each in classes:
             holder = getattr(holder, each, None)
-        node, place = notes.node_of(holder), (ATTRIBUTE, name)
+        node, place = snapshots.node_of(holder), (ATTRIBUTE, name)
         value = places.read(holder, place)
         if node is None or node.ignores(*place, value):
             return
-        old, inside = node.noted(place), notes.nodes_in(value)
-        if node.note.before is None and not classes:
+        old, inside = node.at_import(place), snapshots.nodes_in(value)
+        if node.snapshot.before is None and not classes:
             old = _literals_of(node).get(name, old)
         if not places.is_same(old, value) or any(map(self._is_altered, inside)):
             yield Change(node, place, value)
@@ -148,7 +148,7 @@ class ModuleVariables:
 
     def _is_altered(self, node: Node) -> bool:
         """Compare the checksum of an object; of a large one, only once in each cell."""
-        if not node.checksum or node.checksum.nbytes <= notes.QUICK_BYTES_MAX:
+        if not node.checksum or node.checksum.nbytes <= snapshots.QUICK_BYTES_MAX:
             return node.is_altered()
         if (key := (id(node), len(cells()))) not in self._large:
             self._large[key] = node.is_altered()

@@ -51,7 +51,7 @@ from parallelz.serialize.fingerprints.uses import (
     text_of_use,
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
-from parallelz.serialize.module_state.placing import module_state
+from parallelz.serialize.module_state.patching import module_state
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.structures.lru import LRU

@@ -36,7 +36,7 @@ from parallelz.protocol.safe_strings import arguments_text, sendable_text
 from parallelz.serialize import inputs, payload, writable_arrays
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import DefinedFunction
-from parallelz.serialize.module_state.placing import module_state
+from parallelz.serialize.module_state.patching import module_state
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
@@ -234,7 +234,7 @@ class Runner:
         """Suspend the running task while other tasks run in the block."""
         self.is_disturbed = True
         before = self.running, self._items
-        shipment = module_state.shipment
+        patch = module_state.patch
         modules, restore_setups = importable.modules or NO_MODULES, setups.restorer()
         try:
             with output.suspended(), stream_suspended(), self.monitor.suspended():
@@ -247,7 +247,7 @@ class Runner:
             if self.running.session_id != self._client_id:
                 self._serve(self.running.session_id)
             restore_setups()
-            module_state.use(shipment)
+            module_state.use(patch)
             if self.running.function is not None:
                 self.running.function.inject()
             with self.monitor.stopping(self.to_interrupt):

@@ -15,8 +15,8 @@ from parallelz.serialize.fingerprints.calls import digest_of_parts
 from parallelz.serialize.fingerprints.found_by_name import VARIABLES_OF
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.values import ValueHasher
-from parallelz.system.imports.notes import Change
 from parallelz.system.imports.places import ALL, Absent
+from parallelz.system.imports.snapshots import Change
 
 
 def digests_of(

@@ -206,11 +206,11 @@ def with_rows(definition: Definition, source: RowSource, shared: Payload | None)
     return _wrapped(definition, partial(_WithRows, source), parts)
 
 
-def with_shipment(
-    definition: Definition, shipment: object, parts: Iterable[Definition]
+def with_patch(
+    definition: Definition, patch: object, parts: Iterable[Definition]
 ) -> Definition:
     """Return the definition of the same function, with the changes to the user's modules."""
-    return _wrapped(definition, partial(_WithShipment, shipment), (*definition.parts, *parts))
+    return _wrapped(definition, partial(_WithPatch, patch), (*definition.parts, *parts))
 
 
 def with_modules(
@@ -236,10 +236,10 @@ class _WithModules(NamedTuple):
     buffers: Sequence[memoryview]
 
 
-class _WithShipment(NamedTuple):
+class _WithPatch(NamedTuple):
     """A pickled function, and what its program has changed in its modules."""
 
-    shipment: object
+    patch: object
     data: bytes
     buffers: Sequence[memoryview]
 
@@ -347,7 +347,7 @@ class DefinedFunction:
         self._loaded: object = None
         self._globals = self._present = Globals({}, {})  # as loaded, and for the present task
         self._modules = NO_MODULES
-        self._shipment: object = None
+        self._patch: object = None
         self._steps: tuple[WithSteps, ...] = ()
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
         self._inner: Payload | None = None  # of a function: without its modules and classes
@@ -386,15 +386,15 @@ class DefinedFunction:
         If unpickling or importing it fails, this raises the error, and again at the next call.
         `setups` is None for a function inside another one, which has no steps of its own.
         """
-        if setups is not None and setups.module_state.shipment is not self._shipment:
+        if setups is not None and setups.module_state.patch is not self._patch:
             setups.module_state.use(None)
         if setups is not None and setups.carried is not self._steps:
             with self._loading(None):  # steps may have parts
                 setups.use(self._steps)
         if importable.modules is not self._modules:
             importable.use(self._modules)
-        if self._shipment is not None:
-            self._place_shipment(setups)
+        if self._patch is not None:
+            self._apply_patch(setups)
         self._present = self._globals
         if self._pickled is not None:
             self._pickled = _copied_on_write(self._pickled)
@@ -472,7 +472,7 @@ class DefinedFunction:
                 inner = Payload(loaded.data, loaded.buffers)
                 self._inner = pickled = _still_shared(inner, pickled)
                 self._modules.functions.add(self)
-                self._place_shipment(setups)
+                self._apply_patch(setups)
                 loaded = payload.load(*self._inner)
         wrapped = loaded if type(loaded) is Copyable else None
         if wrapped is not None:
@@ -499,10 +499,10 @@ class DefinedFunction:
         if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
             self._copyable = wrapped
 
-    def _place_shipment(self, setups: Setups | None) -> None:
-        if setups is not None and setups.module_state.shipment is not self._shipment:
+    def _apply_patch(self, setups: Setups | None) -> None:
+        if setups is not None and setups.module_state.patch is not self._patch:
             with self._loading(None):  # its globals are not the function's
-                setups.module_state.use(self._shipment)
+                setups.module_state.use(self._patch)
 
     def _unwrap(self, loaded: object) -> Payload | None:
         """Keep what a wrapper has brought, and return its content; None if it is no wrapper."""
@@ -511,8 +511,8 @@ class DefinedFunction:
             return Payload(*loaded.function)
         if type(loaded) is _WithClasses:
             self._classes += [bring(*each) for each in loaded.classes]
-        elif type(loaded) is _WithShipment:
-            self._shipment = loaded.shipment
+        elif type(loaded) is _WithPatch:
+            self._patch = loaded.patch
         elif type(loaded) is _Observed:
             self.expected = loaded.expected
         elif type(loaded) is _WithProgramSeeds:

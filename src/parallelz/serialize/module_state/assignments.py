@@ -14,8 +14,8 @@ from types import CellType, FunctionType, ModuleType
 from parallelz.serialize.bytecode import GLOBAL, facts_of
 from parallelz.serialize.module_state.reads import attributes_of, values_of
 from parallelz.system.imports import places
-from parallelz.system.imports.notes import Change
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
+from parallelz.system.imports.snapshots import Change
 
 _CONSTRUCTORS = ("__init__", "__post_init__")
 _BY_COMPUTED_NAME = frozenset(["setattr", "__setattr__", "globals", "vars", "__dict__"])

@@ -42,7 +42,7 @@ from parallelz.serialize.modules.program_settings import (
 )
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers.table import MAIN_MODULES
-from parallelz.system.imports import notes
+from parallelz.system.imports import snapshots
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
@@ -283,7 +283,7 @@ class _ModuleTracker:
             _warn_of_new_file(name, spec)
         edited = {*patched.splitlines()} - {*(known.source.text or "").splitlines()}
         starts = (line.partition("=")[0] for line in edited if not line[:1].isspace())
-        notes.count_as_imported(name, words_in(" ".join(starts)))
+        snapshots.count_as_imported(name, words_in(" ".join(starts)))
         return _Known(spec, source_with(spec, patched), patched)
 
 

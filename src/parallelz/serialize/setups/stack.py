@@ -15,7 +15,7 @@ from parallelz.errors import InitializerFailed, UnmetDependency
 from parallelz.ids import SessionId, program_of
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.functions.initializers import POOL_MARK, WithSteps
-from parallelz.serialize.module_state.placing import module_state
+from parallelz.serialize.module_state.patching import module_state
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import Scope, current_injected_globals
 from parallelz.serialize.setups.setup import Setup

@@ -1,4 +1,4 @@
-"""Notes what the user's modules hold when their imports end, and finds what differs later.
+"""Takes a snapshot of each of the user's modules after its import, and finds what differs.
 
 ``import parallelz`` installs the `hook`, so this package must be quick to import.
 """

@@ -1,6 +1,6 @@
-"""Takes the note of each of the user's modules when its import ends.
+"""Takes the snapshot of each of the user's modules when its import ends.
 
-A module whose objects cannot be read gets no note. Its import never fails for that reason.
+A module whose objects cannot be read gets no snapshot. Its import never fails for that reason.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from threading import local
 from types import ModuleType
 
-from parallelz.system.imports import notes, places
-from parallelz.system.imports.notes import Change, Note
+from parallelz.system.imports import places, snapshots
+from parallelz.system.imports.snapshots import Change, Snapshot
 
 _INSTALLED = (os.path.dirname(os.__file__) + os.sep, __file__.rpartition("system")[0])
 
@@ -34,24 +34,24 @@ _thread = _Thread()
 
 
 def install() -> None:
-    """Note the modules that are imported already, and each later one."""
+    """Take snapshots of the modules that are imported already, and of each later one."""
     older = {}
     for name, module in sys.modules.copy().items():
         spec = vars(module).get("__spec__") if type(module) is ModuleType else None
         if type(spec) is ModuleSpec and spec.name == name and _may_be_own(spec):
-            older[name], notes.own_names[name] = spec, None
+            older[name], snapshots.own_names[name] = spec, None
     for name, spec in older.items():
-        _note_older(name, spec)
+        _snapshot_older(name, spec)
     finders = sys.meta_path
     finders.insert(finders.index(PathFinder) if PathFinder in finders else 0, _Finder())
 
 
-def _note_older(name: str, spec: ModuleSpec) -> None:
+def _snapshot_older(name: str, spec: ModuleSpec) -> None:
     from parallelz.system.python import internals  # slow to import
 
-    take = partial(_take_note, name, sys.modules[name])
+    take = partial(_take_snapshot, name, sys.modules[name])
     is_importing_parallelz = internals.call_at_end_of_import(spec, partial(take, []))
-    if not (is_importing_parallelz or notes.note_of(name)):
+    if not (is_importing_parallelz or snapshots.snapshot_of(name)):
         take(None)
 
 
@@ -84,7 +84,7 @@ def _import(
     name: str, loader: object, execute: Callable[[ModuleType], None], module: ModuleType
 ) -> None:
     vars(loader).pop("exec_module", None)
-    running, notes.own_names[name] = _thread.running, None
+    running, snapshots.own_names[name] = _thread.running, None
     added = _forget(module)
     _announce(name)
     if not running:
@@ -92,7 +92,7 @@ def _import(
     running.append(name)
     try:
         execute(module)
-        _take_note(name, module, _thread.before, added)
+        _take_snapshot(name, module, _thread.before, added)
         parent, _, last = name.rpartition(".")
         if watchers and parent in sys.modules:  # they may import modules that expect this
             vars(sys.modules[parent]).setdefault(last, module)
@@ -102,7 +102,7 @@ def _import(
     finally:
         running.pop()
         if not running:
-            _note_side_effects(_thread.before)
+            _record_side_effects(_thread.before)
             for change in _thread.before:
                 with suppress(Exception):
                     change.loosen()
@@ -119,14 +119,14 @@ def _announce(name: str) -> None:
 
 
 def _forget(module: ModuleType) -> list[Change]:
-    """Drop the note of a module that is reloaded; return the variables added to it."""
-    if (node := notes.node_of(module)) is None:
+    """Drop the snapshot of a module that is reloaded; return the variables added to it."""
+    if (node := snapshots.node_of(module)) is None:
         return []
-    node.note.discard()
+    node.snapshot.discard()
     return [each for each in node.changes() if each.old is places.Absent]
 
 
-def _take_note(
+def _take_snapshot(
     name: str, module: ModuleType, before: list[Change] | None, added: Sequence[Change] = ()
 ) -> None:
     # A reload leaves the program's additions in place, but they are not the import's.
@@ -134,23 +134,25 @@ def _take_note(
     for each in kept:
         places.write(module, each.place, places.Absent)
     with suppress(Exception):
-        vars(module.__spec__)["parallelz_note"] = Note(name, module, before)
+        vars(module.__spec__)["parallelz_snapshot"] = Snapshot(name, module, before)
     for each in kept:
         places.write(module, each.place, each.value)
 
 
 def _present_changes() -> list[Change]:
     with suppress(Exception):
-        found = notes.current().values()
-        return notes.changes_in(found, notes.altered_ids(found, is_quick=True), is_quick=True)
+        found = snapshots.current().values()
+        return snapshots.changes_in(
+            found, snapshots.altered_ids(found, is_quick=True), is_quick=True
+        )
     return []
 
 
-def _note_side_effects(before: list[Change]) -> None:
-    """Note what an import has changed in other modules."""
+def _record_side_effects(before: list[Change]) -> None:
+    """Record what an import has changed in other modules."""
     with suppress(Exception):
         earlier = {each.key: each for each in before}
-        for each in notes.changes_in(notes.current().values(), is_quick=True):
+        for each in snapshots.changes_in(snapshots.current().values(), is_quick=True):
             known = earlier.get(each.key)
             if known is None or not places.is_same(known.value, each.value):
-                each.node.note.set_by_imports[each.key] = each.value
+                each.node.snapshot.set_by_imports[each.key] = each.value

@@ -20,24 +20,24 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.functions.cache import name_of
-from parallelz.serialize.functions.definitions import Definition, Part, define, with_shipment
+from parallelz.serialize.functions.definitions import Definition, Part, define, with_patch
 from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.inspection import goes_by_value
 from parallelz.serialize.map_data.shared_values import fields_of, objects_in
 from parallelz.serialize.module_state.assignments import Code, is_blank
-from parallelz.serialize.module_state.reached import Reached, values_in
-from parallelz.serialize.module_state.shipment import (
-    Moment,
+from parallelz.serialize.module_state.patch import (
     Packer,
+    Patch,
     Rank,
-    Shipment,
+    State,
     digest_of_variable,
 )
+from parallelz.serialize.module_state.reached import Reached, values_in
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.script import script_texts
-from parallelz.system.imports import notes
-from parallelz.system.imports.notes import Change, Gone
+from parallelz.system.imports import snapshots
 from parallelz.system.imports.places import ALL, ATOMS
+from parallelz.system.imports.snapshots import Change, Gone
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning
@@ -62,9 +62,11 @@ class ModuleChanges:
         self._function, self._sequences, self._linter = function, sequences, linter
         self._on_engines = linter.modules.on_engines()
         self._sources = user_modules.current().sources
-        self._notes = {k: each for k, each in notes.current().items() if k in self._sources}
+        self._snapshots = {
+            k: each for k, each in snapshots.current().items() if k in self._sources
+        }
         self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
-        self._shipment = Shipment({}, {}, {}, {}, [], [], [])
+        self._patch = Patch({}, {}, {}, {}, [], [], [])
         self._sent: set[Change] = set()
         self._parts: list[Definition] = []
         self._withheld: dict[str, tuple[Change, str]] = {}  # by label, with the reason
@@ -74,9 +76,9 @@ class ModuleChanges:
 
     def added_to(self, definition: Definition) -> Definition:
         """Return a definition that brings the changes; warn of those that it lacks."""
-        if not self._shipment.moments:
+        if not self._patch.states:
             self._fill()
-        return with_shipment(definition, self._shipment, self._parts)
+        return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:
         """Return the changes that may travel, apart from what imports have registered."""
@@ -93,16 +95,16 @@ class ModuleChanges:
 
     @cached_property
     def _altered(self) -> set[int]:
-        with module_data_notice.timed(self._notes.values()):
-            return notes.altered_ids(self._notes.values())
+        with module_data_notice.timed(self._snapshots.values()):
+            return snapshots.altered_ids(self._snapshots.values())
 
     @cached_property
     def _changes(self) -> list[Change]:
-        return notes.changes_in(self._notes.values(), self._altered)
+        return snapshots.changes_in(self._snapshots.values(), self._altered)
 
     @cached_property
     def _packer(self) -> Packer:
-        return Packer(self._altered, self._notes, self._tasks)
+        return Packer(self._altered, self._snapshots, self._tasks)
 
     @cached_property
     def _reached(self) -> Reached:
@@ -122,30 +124,30 @@ class ModuleChanges:
     def _others(self) -> dict[str, list[FunctionType]]:
         """The functions that the map does not seem to call, by the names in them."""
         found = defaultdict(list)
-        for node in chain.from_iterable(each.functions for each in self._notes.values()):
+        for node in chain.from_iterable(each.functions for each in self._snapshots.values()):
             if node.value not in self._reached.functions:
                 for name in node.value.__code__.co_names:
                     found[name].append(node.value)
         return found
 
     def _fill(self) -> None:
-        shipment = self._shipment
-        shipment.moments[""] = self._moment(self._changes)
-        moments: dict[int, Moment] = {}  # nested imports share theirs
-        for name, note in self._notes.items():
-            if note.before is not None:
-                if id(note.before) not in moments:
-                    moments[id(note.before)] = self._moment(note.before)
-                shipment.moments[name] = moments[id(note.before)]
+        patch = self._patch
+        patch.states[""] = self._state(self._changes)
+        states: dict[int, State] = {}  # nested imports share theirs
+        for name, snapshot in self._snapshots.items():
+            if snapshot.before is not None:
+                if id(snapshot.before) not in states:
+                    states[id(snapshot.before)] = self._state(snapshot.before)
+                patch.states[name] = states[id(snapshot.before)]
         facts = [facts_of(each.__code__) for each in self._tasks.functions]
         written = (each.bound | each.changed | each.changed_attributes for each in facts)
-        shipment.words.extend(sorted(filter(str.isidentifier, self._tasks.by_word)))
-        shipment.written.extend(sorted({*chain(*written)}))
+        patch.words.extend(sorted(filter(str.isidentifier, self._tasks.by_word)))
+        patch.written.extend(sorted({*chain(*written)}))
         unsent = [each for each in self._changes if each not in self._sent]
         patches = (k for k in unsent if type(k.old) is FunctionType and not k.is_by_import)
-        shipment.lost_patches.extend(k.label for k in patches if k.label in self._withheld)
+        patch.lost_functions.extend(k.label for k in patches if k.label in self._withheld)
         for module, name, digest in self._expected({each.node for each in unsent}):
-            shipment.expected.setdefault(module, {})[name] = digest
+            patch.expected.setdefault(module, {})[name] = digest
         self._untold = [*self._withheld.values()]
         for text in self._warnings_for(self._tasks):
             warn_user(text, CorrectnessWarning)
@@ -158,7 +160,7 @@ class ModuleChanges:
             yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
 
     def _of_new_kinds(self, arguments: list[object]) -> list[object]:
-        """Return one argument or field of each kind not seen before, and note these kinds."""
+        """Return one argument or field of each kind not seen before, and record these kinds."""
         objects = [each for each in arguments if type(each) not in ATOMS]
         fields = chain.from_iterable(map(fields_of, objects))
         by_kind = {id(_kind_of(each)): each for each in chain(objects, fields)}
@@ -175,23 +177,23 @@ class ModuleChanges:
                 " you map"
             )
 
-    def _moment(self, changes: list[Change]) -> Moment:
-        """Add the edits for one state of the program to the shipment."""
+    def _state(self, changes: list[Change]) -> State:
+        """Add the edits for one state of the program to the patch."""
         by_module: dict[str, Ranked] = defaultdict(list)
         for change, rank in self._sendable(changes):
             self._sent.add(change)
             by_module[change.module].append((change, rank))
-        moment = {}
+        state = {}
         for module, ranked in by_module.items():
-            moment[module], pickled = self._dump(ranked)
-            if moment[module] not in self._shipment.edits:
+            state[module], pickled = self._dump(ranked)
+            if state[module] not in self._patch.edits:
                 sent: object = pickled
                 if payload.Payload(*pickled).nbytes > VALUE_BYTES_MAX:
                     self._parts.append(part := define("data", payload.dump(pickled)))
                     sent = Part(part.digest)
                 labels = ", ".join(dict.fromkeys(each.label for each, _ in ranked))
-                self._shipment.edits[moment[module]] = (sent, labels)
-        return moment
+                self._patch.edits[state[module]] = (sent, labels)
+        return state
 
     def _sendable(self, changes: list[Change]) -> Iterator[tuple[Change, Rank]]:
         by_label: dict[str, Ranked] = defaultdict(list)
@@ -199,7 +201,7 @@ class ModuleChanges:
             rank = Rank.CONTESTED if self._on_engines.may_set(change) else Rank.OF_PROGRAM
             rank = Rank.OF_IMPORT if change.is_by_import else rank
             by_label[change.label].append((change, rank))
-        failed: dict[notes.Node, str] = {}
+        failed: dict[snapshots.Node, str] = {}
         sent: Ranked = []
         for label, ranked in by_label.items():
             if self._error_of(ranked):
@@ -211,7 +213,7 @@ class ModuleChanges:
             sent += ranked
             own = (each for each, _ in ranked if not each.is_by_import)
             if changes is self._changes and any(map(self._may_matter, own)):
-                self._shipment.versions[label] = self._dump(ranked)[0]
+                self._patch.versions[label] = self._dump(ranked)[0]
         for change, rank in sent:
             if change.node in failed and type(change.value) is bool:  # such as `is_open`
                 self._note_withheld(
@@ -221,7 +223,9 @@ class ModuleChanges:
                 yield change, rank
 
     def _not_made_by_engines(self, changes: list[Change]) -> Iterator[Change]:
-        current = (each for each in changes if each.node.note is self._notes.get(each.module))
+        current = (
+            each for each in changes if each.node.snapshot is self._snapshots.get(each.module)
+        )
         alive = (k for k in current if k.value is not Gone and k.node.value is not Gone)
         setters = {each: self._setters_of(each) for each in alive}
         guards = Code({f for k in setters if type(k.value) is bool for f in setters[k]})
@@ -250,7 +254,7 @@ class ModuleChanges:
             ]
         found = [each for each in found if each.__name__ != "__init_subclass__"]
         kind = type(change.value)
-        is_settings = issubclass(kind, dict) or kind.__module__ in (*self._notes, "types")
+        is_settings = issubclass(kind, dict) or kind.__module__ in (*self._snapshots, "types")
         is_lazy_settings = found and is_settings and change.old is None
         return [] if is_lazy_settings and _only_build_values(found) else found
 
@@ -303,25 +307,25 @@ class ModuleChanges:
             return str(error) or type(error).__name__
         return ""
 
-    def _expected(self, differing: set[notes.Node]) -> Iterator[tuple[str, str, bytes]]:
+    def _expected(self, differing: set[snapshots.Node]) -> Iterator[tuple[str, str, bytes]]:
         """Yield digests of what the map reads from modules that an import may not reproduce."""
         unsure = {
             name
             for name in self._sources.keys() & sys.modules
             if not goes_by_value(name)
-            if (note := self._notes.get(name)) is None
-            or note.before is None
-            or not all(each.is_by_import for each in note.before)
+            if (snapshot := self._snapshots.get(name)) is None
+            or snapshot.before is None
+            or not all(each.is_by_import for each in snapshot.before)
         }
         assigned = {each.label for each in self._changes} | {*self._withheld}
         read = {each[:2]: each.value for each in values_in(self._reached)}
         for (module, name), value in sorted(read.items()):
             last = name.rpartition(".")[2]
-            is_set = f"{module}.{name}" in assigned or last in self._shipment.written
+            is_set = f"{module}.{name}" in assigned or last in self._patch.written
             is_data = not (issubclass(type(value), type | ModuleType) or last.endswith("__"))
             if is_set or not is_data or module not in unsure:
                 continue
-            is_compared = differing.isdisjoint(notes.nodes_in(value))
+            is_compared = differing.isdisjoint(snapshots.nodes_in(value))
             if is_compared and (digest := digest_of_variable(module, name)):
                 yield module, name, digest
 

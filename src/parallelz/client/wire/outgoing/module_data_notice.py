@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
-from parallelz.system.imports.notes import QUICK_BYTES_MAX, Note
+from parallelz.system.imports.snapshots import QUICK_BYTES_MAX, Snapshot
 from parallelz.system.output.safe_writes import write_safely
 
 LOST_MIN_S = 5.0
@@ -20,8 +20,8 @@ class ModuleDataNotice:
         self._is_given = False
 
     @contextmanager
-    def timed(self, notes: Collection[Note]) -> Iterator[None]:
-        """Time a block that compares the checksums of these notes."""
+    def timed(self, compared: Collection[Snapshot]) -> Iterator[None]:
+        """Time a block that compares the checksums of these snapshots."""
         began_s = time.monotonic()
         between_s = began_s - self._ended_s
         yield
@@ -30,10 +30,10 @@ class ModuleDataNotice:
             self._lost_s += self._ended_s - began_s
         if self._lost_s > LOST_MIN_S and not self._is_given:
             self._is_given = True
-            self._name_largest(notes)
+            self._name_largest(compared)
 
-    def _name_largest(self, notes: Collection[Note]) -> None:
-        nodes = (each for note in notes for each in note.opaque if each.checksum)
+    def _name_largest(self, compared: Collection[Snapshot]) -> None:
+        nodes = (each for snapshot in compared for each in snapshot.opaque if each.checksum)
         largest = max(nodes, key=lambda each: each.checksum.nbytes, default=None)
         if largest and largest.checksum.nbytes > QUICK_BYTES_MAX:
             module, (_, name), *_ = largest.path

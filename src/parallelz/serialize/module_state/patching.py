@@ -12,18 +12,18 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from parallelz.ids import Digest
-from parallelz.serialize.module_state.shipment import (
+from parallelz.serialize.module_state.patch import (
     Edit,
-    Moment,
+    Patch,
     Rank,
-    Shipment,
+    State,
     digest_of_variable,
     load_edits,
 )
 from parallelz.serialize.reducers.decorated import CACHED
-from parallelz.system.imports import hook, notes, places
-from parallelz.system.imports.notes import Change
+from parallelz.system.imports import hook, places, snapshots
 from parallelz.system.imports.places import ALL, ITEM, Place, is_same
+from parallelz.system.imports.snapshots import Change
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 Changes = dict[tuple[int, Place], Change]
@@ -41,7 +41,7 @@ class ModuleState:
 
     Attributes
     ----------
-    shipment
+    patch
         The one that is in place.
     objection
         Why its tasks may compute something else than the program would.
@@ -50,27 +50,27 @@ class ModuleState:
     """
 
     def __init__(self) -> None:
-        self.shipment: Shipment | None = None
+        self.patch: Patch | None = None
         self.objection = ""
         self.tell_client: Callable[[str], object] = print
         self._placed: dict[str, tuple[Digest, list[_Written]]] = {}  # by module
         self._loaded: dict[Digest, list[tuple[object, Edit]]] = {}
         self._loading: set[str] = set()
         self._compared: set[str] = set()
-        self._imported_at: WeakKeyDictionary[object, Moment] = WeakKeyDictionary()
+        self._imported_at: WeakKeyDictionary[object, State] = WeakKeyDictionary()
         self._own: Changes = {}  # by initializers and direct calls
         self._left: Changes = {}  # by the tasks of maps
         self._versions: dict[str, Digest] = {}  # with which these tasks ran
 
-    def use(self, shipment: Shipment | None) -> None:
-        """Put a shipment in place of the present one. Its modules must be importable."""
-        if shipment is self.shipment:
+    def use(self, patch: Patch | None) -> None:
+        """Put a patch in place of the present one. Its modules must be importable."""
+        if patch is self.patch:
             return
-        if self.shipment is not None:
+        if self.patch is not None:
             self._leave()
-        if shipment is not None:
+        if patch is not None:
             try:
-                self._enter(shipment)
+                self._enter(patch)
             except BaseException:  # an interrupt
                 self._leave()
                 raise
@@ -81,17 +81,17 @@ class ModuleState:
         if self._versions:
             self._reset()
 
-    def _enter(self, shipment: Shipment) -> None:
+    def _enter(self, patch: Patch) -> None:
         left = self._left
         self._own = {
             key: each
             for key, each in _present_changes().items()
             if key not in left or not is_same(each.value, left[key].value)
         }
-        self.shipment, hook.watchers[:] = shipment, [self._follow]
-        if shipment.lost_patches:  # the cache compares only data
-            self.objection = f"workers lack your change to {shipment.lost_patches[0]}"
-        words, versions = {*shipment.words}, shipment.versions
+        self.patch, hook.watchers[:] = patch, [self._follow]
+        if patch.lost_functions:  # the cache compares only data
+            self.objection = f"workers lack your change to {patch.lost_functions[0]}"
+        words, versions = {*patch.words}, patch.versions
         earlier = {
             label: digest
             for label, digest in self._versions.items()
@@ -100,7 +100,7 @@ class ModuleState:
         if earlier != versions:
             self._reset()
             own = self._own.values()
-            for label in {each.label for each in own if each.names[-1] in shipment.written}:
+            for label in {each.label for each in own if each.names[-1] in patch.written}:
                 self._warn(
                     f"an initializer or a direct call has filled {label} on an engine, without"
                     f" your change to {min(earlier | versions)}. Clear it if it is a memo"
@@ -113,13 +113,13 @@ class ModuleState:
         for name in [*self._placed]:
             self._undo(name)
         # Those of modules that are not in place now may return with a later task.
-        current = {*notes.current().values()}
+        current = {*snapshots.current().values()}
         self._left = {
-            k: each for k, each in self._left.items() if each.node.note not in current
+            k: each for k, each in self._left.items() if each.node.snapshot not in current
         }
         self._left |= {k: each for k, each in _present_changes().items() if k not in self._own}
         self._loaded, self._compared, self._own = {}, set(), {}
-        self.shipment, self.objection = None, ""
+        self.patch, self.objection = None, ""
 
     def _reset(self) -> None:
         """Empty the memos that tasks have filled, because they stem from other settings."""
@@ -127,26 +127,26 @@ class ModuleState:
             if not each.is_reversible:
                 continue
             if is_same(places.read(each.node.value, each.place), each.value):
-                old = each.node.note.set_by_imports.get(each.key, each.old)
+                old = each.node.snapshot.set_by_imports.get(each.key, each.old)
                 places.write(each.node.value, each.place, old)
-                if each.place == ALL and len(each.value) > notes.ITEMS_MAX:
+                if each.place == ALL and len(each.value) > snapshots.ITEMS_MAX:
                     for key in {*each.value} - {*old} if ITEM in each.node.tables else ():
                         places.write(each.node.value, (ITEM, key), places.Absent)
-        for node in [*notes.nodes.values()]:
+        for node in [*snapshots.nodes.values()]:
             if type(node.value) is CACHED:
                 node.value.cache_clear()
         self._left, self._versions = {}, {}
 
     def _follow(self, importing: str) -> None:
         """Give the modules the state that the program had during an import, or has now."""
-        if (shipment := self.shipment) is None:
+        if (patch := self.patch) is None:
             return
-        wanted = shipment.moments.get(importing, shipment.moments[""])
-        if importing in shipment.moments and importing in sys.modules:
+        wanted = patch.states.get(importing, patch.states[""])
+        if importing in patch.states and importing in sys.modules:
             self._imported_at[sys.modules[importing]] = wanted
-        ready = [k for k in wanted if k not in self._loading and notes.note_of(k)]
+        ready = [k for k in wanted if k not in self._loading and snapshots.snapshot_of(k)]
         for name in ready:  # first, because this may import modules, and so come back here
-            self._load(name, wanted[name], shipment)
+            self._load(name, wanted[name], patch)
         for name, (digest, _) in [*self._placed.items()]:
             if digest != wanted.get(name):
                 self._undo(name)
@@ -154,16 +154,16 @@ class ModuleState:
             if name not in self._placed:
                 self._place(name, wanted[name])
         if not (importing or self._loading):
-            for name in sorted((shipment.expected.keys() & sys.modules) - self._compared):
-                self._compare(name, shipment)
+            for name in sorted((patch.expected.keys() & sys.modules) - self._compared):
+                self._compare(name, patch)
 
-    def _load(self, name: str, digest: Digest, shipment: Shipment) -> None:
+    def _load(self, name: str, digest: Digest, patch: Patch) -> None:
         if digest in self._loaded:
             return
-        pickled, labels = shipment.edits[digest]
+        pickled, labels = patch.edits[digest]
         self._loading.add(name)
         try:
-            self._loaded[digest] = [(notes.find(k.path), k) for k in load_edits(pickled)]
+            self._loaded[digest] = [(snapshots.find(k.path), k) for k in load_edits(pickled)]
         except Exception as error:  # noqa: BLE001 - unpickling runs the user's code
             pass_on_signal_error(error)
             self._loaded[digest] = []
@@ -187,15 +187,15 @@ class ModuleState:
         """Return whether the engine has no value of its own in a place; warn if in doubt."""
         if edit.place == ALL and issubclass(type(holder), dict):
             return True  # only the order
-        node, inner = notes.node_of(holder), notes.node_of(old)
+        node, inner = snapshots.node_of(holder), snapshots.node_of(old)
         is_own = (id(holder), edit.place) in self._own or bool(inner and inner.is_altered())
         if edit.rank == Rank.OF_IMPORT:
             if edit.place == ALL:
                 return not is_own and len(old) != len(edit.value)
-            return node is None or is_same(old, node.noted(edit.place))
+            return node is None or is_same(old, node.at_import(edit.place))
         is_own |= inner is not None and (id(old), ALL) in self._own and ITEM in inner.tables
         is_contested = edit.rank == Rank.CONTESTED
-        if is_own != is_contested and self.shipment and edit.label in self.shipment.versions:
+        if is_own != is_contested and self.patch and edit.label in self.patch.versions:
             self._warn(
                 f"an engine keeps its own value of {edit.label}, because an initializer or an"
                 " earlier call may have set it. To use your program's value, set it there, too"
@@ -206,8 +206,8 @@ class ModuleState:
         written = self._placed[name][1]
         while written:
             holder, place, old, new = written[-1]
-            node, key = notes.node_of(holder), (id(holder), place)
-            imported = node.note.set_by_imports if node else {}
+            node, key = snapshots.node_of(holder), (id(holder), place)
+            imported = node.snapshot.set_by_imports if node else {}
             if key in imported and place == ALL:  # a module registers itself only once
                 known = {*map(id, old), *map(id, new)}
                 old += tuple(k for k in imported[key] if id(k) not in known)
@@ -219,23 +219,23 @@ class ModuleState:
             written.pop()
         del self._placed[name]
 
-    def _compare(self, name: str, shipment: Shipment) -> None:
+    def _compare(self, name: str, patch: Patch) -> None:
         """Check a module whose import here may not have matched the program's."""
         self._compared.add(name)
-        moment = shipment.moments.get(name)
-        if moment == self._imported_at.get(sys.modules[name], {}):
+        state = patch.states.get(name)
+        if state == self._imported_at.get(sys.modules[name], {}):
             return
         changed = [f"{each.label}." for each in (self._own | self._left).values()]
         labels = [
             f"{name}.{variable}"
-            for variable, digest in shipment.expected[name].items()
+            for variable, digest in patch.expected[name].items()
             if not any(each.startswith(f"{name}.{variable}.") for each in changed)
             if digest_of_variable(name, variable) != digest
         ]
         if labels:
             remedy = (
                 f"If you have changed it, import parallelz before {name}, so that it notices"
-                if moment is None
+                if state is None
                 else f"They imported {name} with other settings; restart them"
             )
             self._warn(
@@ -249,7 +249,7 @@ class ModuleState:
 
 
 def _present_changes() -> Changes:
-    found = notes.changes_in(notes.current().values())
+    found = snapshots.changes_in(snapshots.current().values())
     return {each.key: each for each in found if not each.is_by_import}
 
 

@@ -38,7 +38,7 @@ _SKIPPED = ATOMS | {BuiltinFunctionType, GetSetDescriptorType, ModuleType, range
 _BOOKKEEPING = frozenset(["_abc_impl", "_value2member_map_", "_member_map_", "_member_names_"])
 
 own_names: dict[str, None] = {}
-"""The modules that were noted, or will be when their imports end."""
+"""The modules that have a snapshot, or will get one when their imports end."""
 
 nodes: WeakValueDictionary[int, Node] = WeakValueDictionary()
 """By the ids of their values."""
@@ -55,8 +55,10 @@ class Node:
     file. The tables of other nodes contain such a node instead of its object.
     """
 
-    def __init__(self, note: Note, parent: Node | None, path: Path, value: object) -> None:
-        self.note, self.parent, self.path, self.id = note, parent, path, id(value)
+    def __init__(
+        self, snapshot: Snapshot, parent: Node | None, path: Path, value: object
+    ) -> None:
+        self.snapshot, self.parent, self.path, self.id = snapshot, parent, path, id(value)
         self.checksum: Any = None
         self.has_loose_parts = False
         self.look_up: Callable[[], object] | None = None  # only of a loose node
@@ -102,7 +104,7 @@ class Node:
         candidates = found if self.path[-1][0] == CONTENT else [found]
         return next((k for k in candidates if id(k) == self.id and type(k) is self._kind), None)
 
-    def noted(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
+    def at_import(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
         """Return what the import has left in a place."""
         if place == ALL and ITEM in self.tables:
             return (*self.tables[ITEM],)
@@ -148,7 +150,7 @@ class Node:
 
 
 class Change:
-    """A place whose value differs from the note. Its `names` lead there from the module."""
+    """A place whose value differs from the snapshot. Its `names` lead there from the module."""
 
     def __init__(self, node: Node, place: places.Place, value: object) -> None:
         self.node, self.place = node, place
@@ -157,7 +159,7 @@ class Change:
         self.path: Path = (*node.path, place)
         self.module: str = node.path[0]
         self.names = [str(key) for kind, key in self.path[1:] if kind in (ATTRIBUTE, FIELD)]
-        imported = node.note.set_by_imports
+        imported = node.snapshot.set_by_imports
         self.is_by_import = self.key in imported and places.is_same(imported[self.key], value)
 
     @property
@@ -176,7 +178,7 @@ class Change:
     @property
     def old(self) -> Any:  # noqa: ANN401 - any object
         """The value after the import."""
-        return self.node.noted(self.place)
+        return self.node.at_import(self.place)
 
     @property
     def is_reversible(self) -> bool:
@@ -190,7 +192,7 @@ class Change:
         return ".".join([self.module, *self.names]).partition(".__closure__")[0]
 
 
-class Note:
+class Snapshot:
     """The nodes that a module was the first to reach. It lives in the module's spec.
 
     Attributes
@@ -252,7 +254,7 @@ class Note:
         self._defaults = [*chain.from_iterable(map(_DEFAULTS, self._code))]
 
     def __reduce__(self) -> tuple[object, ...]:
-        return (bool, ())  # a module that goes by value has no note
+        return (bool, ())  # a module that goes by value has no snapshot
 
     def _add(self, node: Node, *, is_full: bool) -> None:
         value, kind = node.value, type(node.value)
@@ -289,7 +291,7 @@ class Note:
         return found + self.functions
 
     def discard(self) -> None:
-        """Leave its objects to the next note of a module that is reloaded."""
+        """Leave its objects to the next snapshot of a module that is reloaded."""
         for node in (*self.functions, *self.holders, *self.opaque):
             if nodes.get(node.id) is node:
                 del nodes[node.id]
@@ -301,43 +303,47 @@ def node_of(value: object) -> Node | None:
     return node if node and node.value is value else None
 
 
-def note_of(name: str) -> Note | None:
-    """Return the note of an imported module."""
+def snapshot_of(name: str) -> Snapshot | None:
+    """Return the snapshot of an imported module."""
     spec = places.attributes_of(sys.modules.get(name)).get("__spec__")
-    return getattr(spec, "parallelz_note", None) or None
+    return getattr(spec, "parallelz_snapshot", None) or None
 
 
-def current() -> dict[str, Note]:
-    """Return the notes of the modules in `sys.modules`."""
-    return {name: note for name in [*own_names] if (note := note_of(name))}
+def current() -> dict[str, Snapshot]:
+    """Return the snapshots of the modules in `sys.modules`."""
+    return {name: snapshot for name in [*own_names] if (snapshot := snapshot_of(name))}
 
 
-def altered_ids(notes: Collection[Note], *, is_quick: bool = False) -> set[int]:
+def altered_ids(compared: Collection[Snapshot], *, is_quick: bool = False) -> set[int]:
     """Return the ids of the objects that were changed, and can only be replaced as a whole."""
     found = {
         id(node.value)
-        for note in notes
-        for node in (note.small if is_quick else note.opaque)
+        for snapshot in compared
+        for node in (snapshot.small if is_quick else snapshot.opaque)
         if node.is_altered()
     }
-    found.update(k.id for note in notes for k in note.dicts if _is_long(k.value))
+    found.update(k.id for snapshot in compared for k in snapshot.dicts if _is_long(k.value))
     count = 0
     while count != len(found):
         count = len(found)
-        frozen = (k for note in notes for k in note.holders if places.is_frozen(k.value))
+        frozen = (
+            k for snapshot in compared for k in snapshot.holders if places.is_frozen(k.value)
+        )
         found |= {id(node.value) for node in frozen if any(node.changes(found))}
     return found
 
 
 def changes_in(
-    notes: Collection[Note], altered: Collection[int] = (), *, is_quick: bool = False
+    compared: Collection[Snapshot], altered: Collection[int] = (), *, is_quick: bool = False
 ) -> list[Change]:
-    """Return what differs from these notes. A quick search leaves out functions."""
+    """Return what differs from these snapshots. A quick search leaves out functions."""
     return [
         change
-        for note in notes
+        for snapshot in compared
         for node in (
-            note.holders + note.functions if altered else note.suspects(is_quick=is_quick)
+            snapshot.holders + snapshot.functions
+            if altered
+            else snapshot.suspects(is_quick=is_quick)
         )
         if not places.is_frozen(node.value) and id(node.value) not in altered
         for change in node.changes(altered)
@@ -348,7 +354,7 @@ def count_as_imported(module: str, names: Collection[str]) -> None:
     """Treat these variables as set by an import, because autoreload has run their lines."""
     if node := node_of(sys.modules.get(module)):
         changes = (each for each in node.changes() if each.place[1] in names)
-        node.note.set_by_imports.update((each.key, each.value) for each in changes)
+        node.snapshot.set_by_imports.update((each.key, each.value) for each in changes)
 
 
 def nodes_in(value: object) -> list[Node]:

@@ -21,11 +21,11 @@ from parallelz.serialize.by_value.pickler import (
 from parallelz.serialize.functions.initializers import Nested, nested
 from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.reducers.table import is_copied_generator
-from parallelz.system.imports import notes, places
-from parallelz.system.imports.notes import Change, Note, Path
+from parallelz.system.imports import places, snapshots
+from parallelz.system.imports.snapshots import Change, Path, Snapshot
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
-Moment = dict[str, Digest]
+State = dict[str, Digest]
 """The state of a program at one time: the digest of the edits to each changed module."""
 
 
@@ -47,12 +47,12 @@ class Edit(NamedTuple):
     rank: Rank
 
 
-class Shipment(NamedTuple):
+class Patch(NamedTuple):
     """All that engines need to know about the state of a program's modules.
 
     Attributes
     ----------
-    moments
+    states
         The state when the program imported each module. "" has the present one.
     edits
         Pickled lists of `Edit`. A client has a `Part` for a large one.
@@ -62,17 +62,17 @@ class Shipment(NamedTuple):
         Digests of the changed variables that the map reads.
     words, written
         The names that the map's code uses, and those that it assigns or fills.
-    lost_patches
+    lost_functions
         The functions that the map calls, and whose replacements do not travel.
     """
 
-    moments: dict[str, Moment]
+    states: dict[str, State]
     edits: dict[Digest, Any]
     expected: dict[str, dict[str, bytes | None]]
     versions: dict[str, Digest]
     words: list[str]
     written: list[str]
-    lost_patches: list[str]
+    lost_functions: list[str]
 
 
 class Packer:
@@ -80,7 +80,7 @@ class Packer:
 
     def __init__(self, altered: Collection[int], modules: Collection[str], tasks: Code) -> None:
         self._altered, self._modules, self.tasks = altered, modules, tasks
-        self._given: dict[Note, set[int]] = {}
+        self._given: dict[Snapshot, set[int]] = {}
 
     def dump(self, changes: Iterable[tuple[Change, Rank]]) -> Nested:
         """Return pickled edits; raise any error if they would not work on an engine."""
@@ -100,17 +100,17 @@ class Packer:
 
     def path_of(self, value: object) -> Path | None:
         """Return where an engine finds its own version of an object, if it has one."""
-        node = notes.node_of(value)
+        node = snapshots.node_of(value)
         if node is None or id(value) in self._altered or node.path[0] not in self._modules:
             return None
         if type(value).__hash__ not in (None, object.__hash__):  # it may be a key in a path
             return None
-        note = node.note
-        if note not in self._given:  # what the import has merely taken from other modules
-            given = Contents([each.value for each in note.before or ()])
-            self._given[note] = {*given.members, *map(id, given.opaque)}
-        is_current = note is notes.note_of(node.path[0])
-        return node.path if is_current and id(value) not in self._given[note] else None
+        snapshot = node.snapshot
+        if snapshot not in self._given:  # what the import has merely taken from other modules
+            given = Contents([each.value for each in snapshot.before or ()])
+            self._given[snapshot] = {*given.members, *map(id, given.opaque)}
+        is_current = snapshot is snapshots.snapshot_of(node.path[0])
+        return node.path if is_current and id(value) not in self._given[snapshot] else None
 
 
 class _Pickler(ByValuePickler):
@@ -133,7 +133,7 @@ class _Pickler(ByValuePickler):
 
 class _Unpickler(pickle.Unpickler):
     def persistent_load(self, pid: Path) -> object:
-        return notes.find(pid)
+        return snapshots.find(pid)
 
 
 def load_edits(pickled: Nested) -> list[Edit]:
@@ -152,7 +152,7 @@ def digest_of_variable(module: str, name: str) -> bytes | None:
         value = places.read(value, (places.ATTRIBUTE, each))
     if type(value) is FunctionType:
         return value.__code__.co_qualname.encode()
-    if is_copied_generator(value) or notes.is_of_library(name, value):
+    if is_copied_generator(value) or snapshots.is_of_library(name, value):
         return None
     try:
         return digest_of_part("", value)
