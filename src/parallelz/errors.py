@@ -34,6 +34,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import operator
 import os
 import sys
 import types
@@ -667,3 +668,10 @@ def _leave_out_ours(report: TracebackException) -> None:
     for other in (report.__cause__, report.__context__):
         if other is not None:
             _leave_out_ours(other)
+
+
+is_parallelz_error = operator.methodcaller("errisinstance", ParallelzError)
+"""The ``__tracebackhide__`` of modules whose frames pytest hides.
+
+It hides them if the error is one of ours, which explains itself, but not if our code has a bug.
+"""

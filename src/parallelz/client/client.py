@@ -33,7 +33,7 @@ from parallelz.client.error_hooks import give_hints
 from parallelz.client.initializers import add_initializer, check_initializer, with_initializer
 from parallelz.client.magics import activation
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
+from parallelz.client.results.outcomes import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.suggestions import OF_CLIENTS, explaining
 from parallelz.client.tasks import Awaited, Jobs
@@ -51,6 +51,7 @@ from parallelz.client.wire.connect import connect, connect_to_host
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.client.wire.queries import ask_recorder
 from parallelz.compat.keywords import ipyparallel_keywords
+from parallelz.errors import is_parallelz_error
 from parallelz.ids import TaskId, task_id_of
 from parallelz.options.values import suggesting
 from parallelz.protocol.connection import ConnectionInfo

@@ -6,12 +6,11 @@ from typing import SupportsIndex
 
 from parallelz.client.engines import resolve
 from parallelz.client.results.debugger import debug_any, debug_failed, debug_first
-from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import places_of
 from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import records_of
-from parallelz.errors import NothingToDebug
+from parallelz.errors import NothingToDebug, is_parallelz_error
 from parallelz.ids import EngineId, TaskId
 
 __tracebackhide__ = is_parallelz_error

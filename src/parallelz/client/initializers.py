@@ -12,7 +12,6 @@ import msgspec
 
 from parallelz.client.engines import listed
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
@@ -20,7 +19,7 @@ from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunc
 from parallelz.client.wire.outgoing.initializers import Initializers, Origin
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import ask_state
-from parallelz.errors import CompositeError, RemoteError, as_original
+from parallelz.errors import CompositeError, RemoteError, as_original, is_parallelz_error
 from parallelz.ids import Digest, EngineId, digest_of
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import TaskOptions

@@ -19,13 +19,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import OpenCall
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Hold
-from parallelz.client.wire.queries import (
-    IDS_COUNT_MAX,
-    Record,
-    ask_recorder,
-    chunked,
-    records_of,
-)
+from parallelz.client.wire.queries import IDS_COUNT_MAX, Record, ask_recorder, records_of
 from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
@@ -38,6 +32,7 @@ from parallelz.store.restored import (
     RestoredFunction,
     frames_in,
 )
+from parallelz.structures.chunks import chunked
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 

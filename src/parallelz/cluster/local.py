@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from parallelz import settings
-from parallelz.cluster.idle_nodes import mention_idle_nodes
 from parallelz.cluster.scaling import waiting
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.preloading.choice import with_program_libraries
@@ -45,6 +44,7 @@ from parallelz.launch.local.engines import LocalWatcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.system.calls import fill_standard_streams
+from parallelz.system.machine.idle_nodes import mention_idle_nodes
 from parallelz.system.output import streams
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.processes.process_groups import IS_POSIX

@@ -9,9 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from parallelz.client.cache.results import CACHED
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.results.task_group import TaskRef
 from parallelz.engine.isolation import seeding
 from parallelz.errors import EngineError, ParallelzError, RemoteError
 from parallelz.parallel_map.comparing import RELATIVE_TOLERANCE, Difference, differences
@@ -45,15 +43,15 @@ class Check:
 
     Parameters
     ----------
-    places
-        Where each result has come from.
+    cached
+        The numbers of the items whose results have come from a cache.
     """
 
     def __init__(
-        self, call: MapCall, count: int, streams: Streams | None, places: Sequence[TaskRef]
+        self, call: MapCall, count: int, streams: Streams | None, cached: set[int]
     ) -> None:
         self._call, self._count, self._streams = call, count, streams
-        self._cached = {i for i, (each, _) in enumerate(places) if each.session_id == CACHED}
+        self._cached = cached
 
     def run(self, values: Sequence[object]) -> None:
         """Compare some of the map's results; give a warning, or write one line."""

@@ -3,15 +3,56 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from typing import Any
 
+from parallelz.client.maps.seeds import Streams
 from parallelz.ipython_shell import is_interactive, running_shell
 from parallelz.protocol.safe_strings import counted
+from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python.lending import is_on_engine
+from parallelz.system.signals.one_interrupt import surviving_one_interrupt
 from parallelz.warning_categories import UsageWarning
 
 _kept: list[dict[int, Any]] = [{}]
+
+
+class MapResults:
+    """What a back end leaves of one `map`, also if it raises an error.
+
+    Attributes
+    ----------
+    values
+        The results, once all items have one.
+    finished
+        Otherwise, those that had finished before the error, by the numbers of their items.
+    streams
+        The random streams of the items, if they have any.
+    cached
+        The numbers of the items that were found in a cache.
+    """
+
+    def __init__(self) -> None:
+        self.values: list[Any] = []
+        self.finished: dict[int, object] = {}
+        self.streams: Streams | None = None
+        self.cached: set[int] = set()
+
+    def stop_early(
+        self, error: BaseException, end: Callable[[BaseException], dict[int, object]]
+    ) -> None:
+        """Call a function that ends the map and returns `finished`, despite one more Ctrl-C."""
+        with surviving_one_interrupt(_ask_for_patience) as interrupts:
+            self.finished = end(error)
+            keep_for_prompt(self.finished)
+        error.__traceback__ = None  # our frames refer to the pickles
+        if interrupts and not isinstance(error, KeyboardInterrupt):
+            raise interrupts.pop() from error
+
+
+def _ask_for_patience() -> None:
+    write_safely("stderr", "Collecting the finished results. Interrupt again to drop them.\n")
 
 
 def finished_results() -> dict[int, Any]:

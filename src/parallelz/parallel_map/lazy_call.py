@@ -28,9 +28,9 @@ from parallelz.client.maps.backlog import Backlog
 from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.maps.seeds import Seed
-from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
-from parallelz.errors import ParallelzError
+from parallelz.client.wire.outgoing.slicing import known_count
+from parallelz.errors import ParallelzError, is_parallelz_error
+from parallelz.parallel_map.cluster_choice import ClusterChoice
 from parallelz.parallel_map.map_call import MapCall, RareOptions
 from parallelz.parallel_map.map_errors import end_map
 from parallelz.parallel_map.placement import Placement
@@ -38,6 +38,7 @@ from parallelz.parallel_map.workers import Workers
 from parallelz.pitfalls.linter import check_results
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
@@ -216,8 +217,8 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
     last: list[object] = []  # `zip` never asks further, so the workers end before it comes
-    placement = Placement(call, count)
-    with placement.workers() as workers, ExitStack() as shown:
+    choice = ClusterChoice(Placement(call, count))
+    with choice.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
         results = workers.view.imap(
             call.f,
@@ -247,7 +248,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             for number, value in enumerate(_values(call, results, workers), 1):
                 has_values |= value is not None
                 display.count_result()
-                placement.lost_forks.explain([value])
+                choice.lost_forks.explain([value])
                 if number == count and results._is_exhausted():
                     last.append(with_writable_arrays(value))
                 else:

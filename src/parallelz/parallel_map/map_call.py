@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -11,21 +10,22 @@ from typing import Any, NamedTuple, SupportsIndex, TypedDict
 from parallelz.client.maps.arguments import check_keywords, check_lengths
 from parallelz.client.maps.partition import check_chunksize, check_sequences
 from parallelz.client.maps.seeds import streams_of
-from parallelz.client.results.joining import kind_of
-from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.flags import flags_of, options_of
+from parallelz.client.results.parts import kind_of
+from parallelz.client.views.flags import checked_label, flags_of, options_of
 from parallelz.errors import ParallelzError
 from parallelz.options.values import integer_of
 from parallelz.parallel_map.place_options import without_negative_n
-from parallelz.pool.forks import check_context
-from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.start_methods import check_context
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.protocol.tags import TagValue
-from parallelz.settings import MAP_OPTIONS_VARIABLE
+from parallelz.settings import MAP_OPTIONS_VARIABLE, TASK_CLUSTER_VARIABLE
 from parallelz.system.output.warn_user import warn_user
-from parallelz.transport import task_cluster
 from parallelz.warning_categories import UsageWarning
 
+PLAIN_FLAGS = {"seed", "label"}
+"""The options of views that need no cluster."""
+
+_NAMED_FLAGS = {*PLAIN_FLAGS, "cache", "retries", "max_runtime"}  # in the signatures of maps
 _NOT_FOR_ONE_CALL = {"after", "block", "bound", "follow", "keep", "timeout", "track"}
 
 _ADVICE = {  # on keywords of views and of other libraries
@@ -127,15 +127,20 @@ class MapCall(NamedTuple):
         self._warn_of_habits()
 
     def _check_flags(self, method: str) -> None:
+        flags = self.given_flags
+        checked_label("label", flags.get("label"))
+        streams_of(flags.get("seed"))
+        if self.flags.keys() <= _NAMED_FLAGS and flags.keys() <= PLAIN_FLAGS:
+            return
+        from parallelz.client.views.balanced import LoadBalancedView  # slow to import
+
         known = [name for name in flags_of(LoadBalancedView) if name not in _NOT_FOR_ONE_CALL]
         for name in self.flags:
             if name not in known:
                 raise _unknown_keyword(method, name, known)
-        flags = self.given_flags
         for name, option in options_of(LoadBalancedView).items():
             if name in flags:
                 option.check(flags[name])
-        streams_of(flags.get("seed"))
         if "cache" in flags:
             from parallelz.client.cache.calls import cache_of
 
@@ -161,6 +166,8 @@ class MapCall(NamedTuple):
 
 
 def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
+    import difflib  # slow, and only for this error
+
     own = ("chunksize", "cluster_options", "copy", "progress", "return_exceptions", "strict")
     close = difflib.get_close_matches(name, [*own, *flags], 1)
     sentences = (
@@ -173,7 +180,7 @@ def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
 
 def default_options_text() -> str:
     """Return the options that the environment holds; none in a task or in what it starts."""
-    is_in_task = task_cluster.VARIABLE in os.environ
+    is_in_task = TASK_CLUSTER_VARIABLE in os.environ
     return "" if is_in_task else os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
 
 
@@ -190,6 +197,8 @@ def default_cluster_options() -> dict[str, Any]:
             f"{MAP_OPTIONS_VARIABLE} must be a JSON object with double quotes, such as"
             f' {{"engines": "slurm", "n": 8}}, not {brief_repr(text)}'
         )
+    from parallelz.pool.own_cluster import OwnCluster  # slow to import
+
     options = without_negative_n(options)
     try:
         OwnCluster(options).stop()

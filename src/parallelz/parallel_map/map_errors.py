@@ -10,13 +10,13 @@ from typing import cast
 from parallelz.client.results.failure_table import add_item_note, numbers_text
 from parallelz.client.results.task_group import TaskRef, note_cancellation
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.ids import parse_task_id
 from parallelz.parallel_map.workers import Workers
 from parallelz.protocol.answers import EngineLoad, Overview
 from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import arguments_text, printable, span_text
+from parallelz.serialize.lazy_input.passive import are_in_memory
 
 ANSWER_TIMEOUT_S = 0.3
 """For each of controller, engine and supervisor, so that Ctrl-C takes less than a second."""

@@ -10,7 +10,6 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AbstractContextManager, suppress
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -24,18 +23,14 @@ from typing import (
 from parallelz.client.maps.arguments import check_keywords, read_strictly
 from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
-from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
-from parallelz.parallel_map.finished import add_results, keep_for_prompt
+from parallelz.parallel_map.finished import MapResults, add_results
 from parallelz.parallel_map.map_call import MapCall, RareOptions
-from parallelz.parallel_map.map_errors import end_map
-from parallelz.parallel_map.placement import CacheMiss, Placement
-from parallelz.parallel_map.workers import Workers
+from parallelz.parallel_map.placement import Placement
 from parallelz.pitfalls.linter import check_results, watching_variables
 from parallelz.protocol.safe_strings import brief_repr
-from parallelz.system.output.safe_writes import write_safely
-from parallelz.system.signals.one_interrupt import surviving_one_interrupt
+from parallelz.serialize.lazy_input.passive import are_in_memory
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
@@ -225,13 +220,20 @@ def map(
     items = _read(f, sequences, is_strict=bool(strict))
     if not (count := len(items[0])):
         return []
-    call = call._replace(sequences=items)
-    placement = Placement(call, count)
-    if placement.may_spare_jobs():
-        with suppress(CacheMiss):
-            return _run(call, placement.no_workers(), check_count)
-    values = _run(call, placement.workers(), check_count)
-    placement.lost_forks.explain(values)
+    placement = Placement(call._replace(sequences=items), count)
+    results = MapResults()
+    try:
+        _run(placement, results)
+        if check_count:
+            from parallelz.parallel_map.checking import Check  # most maps do not need it
+
+            Check(placement.call, check_count, results.streams, results.cached).run(
+                results.values
+            )
+    except BaseException as error:
+        add_results(error, results.finished or dict(enumerate(results.values)))
+        raise
+    values = results.values
     check_results(f, values)
     if cache:  # its keys hold the function and the items in reference cycles
         gc.collect()
@@ -250,43 +252,10 @@ def _check_count(check: object, call: MapCall) -> int:
     return count
 
 
-def _run(call: MapCall, place: AbstractContextManager[Workers], check_count: int) -> list[Any]:
-    values: list[Any] = []
-    finished: dict[int, object] = {}
-    try:
-        with place as workers:
-            workers.check(call.f, call.sequences)
-            result = workers.view.map_async(
-                call.f,
-                *call.sequences,
-                chunksize=call.chunksize,
-                return_exceptions=call.return_exceptions,
-            )
-            try:
-                values = result._get_as_loop(
-                    has_bar=bool(call.progress), label=workers.view.label
-                )
-            except BaseException as error:
-                with surviving_one_interrupt(_ask_for_patience) as interrupts:
-                    end_map(error, workers, result._unfinished, call.sequences)
-                    finished = result._take_finished()
-                    keep_for_prompt(finished)
-                error.__traceback__ = None  # our frames refer to the pickles
-                if interrupts and not isinstance(error, KeyboardInterrupt):
-                    raise interrupts.pop() from error
-                raise
-        if check_count:
-            from parallelz.parallel_map.checking import Check  # most maps do not need it
+def _run(placement: Placement, results: MapResults) -> None:
+    from parallelz.parallel_map import on_cluster  # slow to import
 
-            Check(call, check_count, workers.view._streams, result._places).run(values)
-    except BaseException as error:
-        add_results(error, finished or dict(enumerate(values)))
-        raise
-    return values
-
-
-def _ask_for_patience() -> None:
-    write_safely("stderr", "Collecting the finished results. Interrupt again to drop them.\n")
+    on_cluster.run(placement, results)
 
 
 def _read(

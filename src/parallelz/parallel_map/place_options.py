@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Mapping
 from typing import Any
 
@@ -46,6 +45,8 @@ def warn_of_new_profile(options: Mapping[str, Any]) -> None:
         return
     if settings.profile_dir(name).exists():
         return
+    import difflib  # slow, and only for this warning
+
     known = [path.name.removeprefix("profile_") for path in settings.profile_dirs()]
     close = difflib.get_close_matches(name, known, 1)
     place = "" if options.get("engines") else ", and the workers run on this computer"

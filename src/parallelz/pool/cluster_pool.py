@@ -17,8 +17,9 @@ from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
-from parallelz.pool.forks import Forks, check_context, may_fork, share_streams
+from parallelz.pool.forks import Forks, may_fork, share_streams
 from parallelz.pool.own_cluster import OwnCluster
+from parallelz.pool.start_methods import check_context
 from parallelz.protocol.safe_strings import counted
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.definitions import builtin_task

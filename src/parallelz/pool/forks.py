@@ -11,23 +11,15 @@ import sys
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
-from traceback import walk_stack
-from typing import cast
 
 from parallelz.cluster import Cluster
 from parallelz.cluster.for_pools import config_of, configure_workers
 from parallelz.errors import ClusterError
-from parallelz.ipython_shell import running_shell
 from parallelz.launch.config.options import ClusterConfig
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
-from parallelz.serialize.by_value.captured import Survey, members_of
-from parallelz.serialize.by_value.contents import Contents
+from parallelz.pool.inheritance import brings_members, keep_connections_if_safe
+from parallelz.pool.start_methods import is_kernel_or_engine, wants_forks
 from parallelz.serialize.by_value.inherited import Heritage, scan_program
-from parallelz.serialize.by_value.walk import used_by, walk
-from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.modules import user_modules
-from parallelz.serialize.payload import SIMPLE_TYPES
-from parallelz.serialize.reducers.arrays import array_type
 from parallelz.system.output import streams
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.processes.forks import (
@@ -37,11 +29,8 @@ from parallelz.system.processes.forks import (
     library_with_threads,
     open_descriptors,
 )
-from parallelz.system.python import internals
-from parallelz.system.python.lending import is_on_engine
 from parallelz.system.unsharing import resources
-from parallelz.system.unsharing.connections import has_process_lock
-from parallelz.warning_categories import CorrectnessWarning, UsageWarning
+from parallelz.warning_categories import CorrectnessWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"
 _OF_FORKS = (
@@ -52,25 +41,8 @@ _OF_FORKS = (
     "parallelz.engine.tasks.builtin_tasks",
     "multiprocessing.util",
 )
-_METHODS = ("fork", "forkserver", "spawn")
 
 _map_numbers = itertools.count()
-
-
-def check_context(context: object) -> None:
-    """Warn about the name of a start method that does not exist."""
-    if isinstance(context, str) and context not in _METHODS:
-        warn_user(
-            f'the context {context!r} is unknown, and has no effect. Pass "spawn" for workers'
-            ' that are new processes, or "fork" for forks of the program',
-            UsageWarning,
-        )
-
-
-def _method_of(context: object) -> str | None:
-    if isinstance(context, str):
-        return context if context in _METHODS else None
-    return internals.start_method_of(context)
 
 
 def may_fork(
@@ -87,7 +59,7 @@ def may_fork(
     config = config_of(cluster)
     if config is None or not _is_beside_program(config):
         return False
-    if _chosen_method(context) not in ((None, "fork") if FORKS_SAFELY else ("fork",)):
+    if not wants_forks(context):
         return False
     if not FORKS_SAFELY:
         why = "only Linux forks safely"
@@ -121,8 +93,7 @@ def share_streams(cluster: Cluster) -> None:
 def _is_beside_program(config: ClusterConfig) -> bool:
     """Return whether the cluster is local, and this process is neither kernel nor engine."""
     is_local = {config.cluster.engines, config.cluster.controller} <= {None, "local"}
-    in_kernel = "ipykernel" in sys.modules and hasattr(running_shell(), "kernel")
-    return is_local and not (in_kernel or is_on_engine())
+    return is_local and not is_kernel_or_engine()
 
 
 @cache
@@ -133,24 +104,6 @@ def _warn_once(why: str) -> None:
         ' context="spawn", or that as the mp_context of an executor',
         CorrectnessWarning,
     )
-
-
-def _chosen_method(context: object) -> str | None:
-    """Return the start method that the program has asked for, if any."""
-    if name := _method_of(context):
-        return name
-    module = sys.modules.get("multiprocessing")
-    method: str | None = module.get_start_method(allow_none=True) if module else None
-    if module is None or method != module.get_all_start_methods()[0]:
-        return method
-    # The first Lock or Queue fixes the default, which then looks as if it had been chosen.
-    word = "set_start_method"
-    frames = (frame for frame, _ in walk_stack(sys._getframe()))
-    scripts = (each.f_code for each in frames if each.f_globals.get("__name__") == "__main__")
-    if any(word in facts_of(code).words for code in scripts):
-        return method
-    sources = user_modules.current().sources.values()
-    return method if any(word in (each.text or "") for each in sources) else None
 
 
 class Forks:
@@ -191,7 +144,7 @@ class Forks:
         self._descriptors = open_descriptors()  # later ones belong to the pool
         self._has_forked = self.shares_by_guess = False
         may_overlap = not mode.fresh_workers or (
-            bool(mode.copies) and any(map(_brings_members, roots))
+            bool(mode.copies) and any(map(brings_members, roots))
         )
         if mode.fresh_workers:
             gc.unfreeze()  # or the scan would miss files; the forks freeze everything again
@@ -202,12 +155,8 @@ class Forks:
         self.resources: resources.ProgramResources | None = None
         if mode.fresh_workers:
             self.resources = resources.ProgramResources(objects, self._descriptors)
-            lost = self.resources.connections
-            if (config.cluster.n_max or config.cluster.n) == 1 or _method_of(context) == "fork":
-                lost.clear()  # the workers take turns
-            elif lost and has_process_lock(objects) and _reaches_lock(roots):
-                lost.clear()
-                self.shares_by_guess = True
+            n = config.cluster.n_max or config.cluster.n
+            self.shares_by_guess = keep_connections_if_safe(self.resources, roots, context, n)
         configure_workers(cluster, self)
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
@@ -241,41 +190,6 @@ def _import_for_forks() -> None:
     """Import what each controller and supervisor would, for a program with several maps."""
     for name in _OF_FORKS:
         importlib.import_module(name)
-
-
-def _reaches_lock(roots: Sequence[object]) -> bool:
-    """Return whether the function or the items of a map lead to a lock of `multiprocessing`."""
-    reached: list[object] = []
-
-    def code_in(data: object) -> list[object]:
-        contents = Contents(data)
-        reached.extend(contents.opaque)
-        return [*contents.code, *contents.classes]
-
-    for _ in walk(tuple(roots), code_in, inside=used_by):
-        pass
-    return has_process_lock(reached)
-
-
-def _brings_members(root: object) -> bool:
-    """Return whether the function or a sequence of a map has mutable objects to be copied.
-
-    A task must find such an object in the globals as well, if they contain it.
-    """
-    if callable(root):
-        survey = Survey()
-        for _ in walk(root, survey.code_in, inside=lambda _: ()):  # closures are inherited
-            pass
-        return bool(survey.members())
-    if type(root) is array_type():  # its items are new objects
-        return bool(root.dtype.hasobject)  # type: ignore[attr-defined]
-    if type(root) not in (list, tuple):
-        return type(root) is not range
-    items = cast("Sequence[object]", root)
-    if SIMPLE_TYPES.issuperset(map(type, items)):
-        return False
-    # Mostly the first item decides.
-    return any(members_of(tuple(each), is_carried=True) for each in (items[:1], items))
 
 
 def _run_controller(argv: Sequence[str]) -> int:

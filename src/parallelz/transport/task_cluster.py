@@ -18,7 +18,7 @@ from parallelz.errors import ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.security import read_connection_file
 
-VARIABLE = "PARALLELZ_TASK_CLUSTER"
+VARIABLE = settings.TASK_CLUSTER_VARIABLE
 
 
 class _Note(msgspec.Struct):

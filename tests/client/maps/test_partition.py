@@ -18,7 +18,7 @@ from parallelz.client.maps.partition import (
     columns,
     partition,
 )
-from parallelz.client.results.joining import join
+from parallelz.client.results.parts import join
 
 
 def test_blocks_are_runs_of_neighbours_and_the_first_are_longer() -> None:

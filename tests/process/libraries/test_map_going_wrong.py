@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 import parallelz
-from parallelz.parallel_map import placement
+from parallelz.parallel_map import cluster_choice
 
 pytestmark = pytest.mark.process
 
@@ -117,7 +117,7 @@ def test_imap_yields_all_results_and_output_before_an_error(chunksize, capsys):
 
 
 def test_imap_refuses_bad_input_at_the_call(monkeypatch):
-    monkeypatch.setattr(placement, "OwnCluster", None)
+    monkeypatch.setattr(cluster_choice, "OwnCluster", None)
     assert list(parallelz.imap(abs, [])) == []
     with pytest.raises(TypeError, match=r"imap\(\).*Did you mean label"):
         parallelz.imap(abs, [1], desc="fits")

@@ -13,7 +13,7 @@ import pytest
 from helpers_terminal import Terminal
 
 import parallelz
-from parallelz.parallel_map import placement
+from parallelz.parallel_map import cluster_choice
 
 pytestmark = pytest.mark.process
 
@@ -93,7 +93,7 @@ def test_threads_and_nested_maps_share_nothing():
     ],
 )
 def test_bad_input_starts_no_process(monkeypatch, args, keywords, text):
-    monkeypatch.setattr(placement, "OwnCluster", None)
+    monkeypatch.setattr(cluster_choice, "OwnCluster", None)
     assert parallelz.map(abs, iter([])) == []
     with pytest.raises((TypeError, ValueError), match=re.escape(text)):
         parallelz.map(*args, **keywords)

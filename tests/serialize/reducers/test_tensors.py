@@ -2,7 +2,7 @@
 
 import pytest
 
-from parallelz.client.results.joining import cut, join
+from parallelz.client.results.parts import cut, join
 from parallelz.serialize import payload
 
 torch = pytest.importorskip("torch")

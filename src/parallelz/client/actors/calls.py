@@ -10,12 +10,12 @@ from typing import NamedTuple, NoReturn
 from msgspec.structs import replace
 
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.outcomes import Failed, is_parallelz_error
+from parallelz.client.results.outcomes import Failed
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import EngineError, SerializationError
+from parallelz.errors import EngineError, SerializationError, is_parallelz_error
 from parallelz.ids import EngineId, TaskId, digest_of
 from parallelz.protocol.actor_calls import CLOSE, NEXT, Create
 from parallelz.protocol.messages import AbortTasks, CancelTasks, TaskOptions

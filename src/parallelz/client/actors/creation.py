@@ -13,10 +13,9 @@ from parallelz.client.actors.lifetime import OwnActors, own_actors
 from parallelz.client.actors.stream import Stream
 from parallelz.client.maps.arguments import refuse_cache
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.wire.connection import Connection
 from parallelz.core.needs import Needs
-from parallelz.errors import EngineError, NoEnginesRegistered
+from parallelz.errors import EngineError, NoEnginesRegistered, is_parallelz_error
 from parallelz.ids import EngineId, TaskId, session_of
 from parallelz.protocol.actor_calls import Create
 from parallelz.protocol.answers import QueueStatus

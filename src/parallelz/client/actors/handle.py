@@ -9,8 +9,7 @@ from parallelz.client.actors import lifetime
 from parallelz.client.actors.calls import Address, Caller, Function
 from parallelz.client.actors.in_tasks import await_at_end, connection_for
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.errors import CannotCache
+from parallelz.errors import CannotCache, is_parallelz_error
 from parallelz.system.python.lending import refuse_in_method
 
 __tracebackhide__ = is_parallelz_error

@@ -9,7 +9,7 @@ from typing import NoReturn, Self
 from parallelz.client.actors import lifetime
 from parallelz.client.actors.calls import Caller, CallResult
 from parallelz.client.results.async_result import ResultValue
-from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.errors import is_parallelz_error
 from parallelz.protocol.actor_calls import NEXT
 
 __tracebackhide__ = is_parallelz_error

@@ -40,7 +40,6 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
 from parallelz.client.wire.outgoing.initializers import Origins
-from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
@@ -58,6 +57,7 @@ from parallelz.serialize.fingerprints.changed_modules import add_digests, digest
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.functions.definitions import observed
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.references import Reference

@@ -20,7 +20,6 @@ from parallelz.client.engines import listed
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.wire.connection import SLOW_S, Connection, Request
 from parallelz.client.wire.outgoing.definitions import Fixed
-from parallelz.client.wire.queries import chunked
 from parallelz.errors import CannotCache, EngineError, RemoteError
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskFiles
@@ -34,6 +33,7 @@ from parallelz.serialize.fingerprints.questions import (
 from parallelz.serialize.fingerprints.uses import working_directory
 from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.payload import PLAIN
+from parallelz.structures.chunks import chunked
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.python.packages import package_listing, versions_in
 from parallelz.transport.sockets import host_id

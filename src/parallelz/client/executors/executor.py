@@ -32,7 +32,6 @@ from parallelz.client.results.task_group import (
 from parallelz.client.tasks import abort
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
-from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import ask_state
 from parallelz.errors import ClientClosed, ClusterError, EngineError
@@ -41,6 +40,7 @@ from parallelz.options.values import integer_of
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable, with_writable_arrays

@@ -9,7 +9,7 @@ import operator
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from parallelz.client.results.joining import kind_of
+from parallelz.client.results.parts import kind_of
 from parallelz.errors import CannotCache
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning

@@ -12,7 +12,7 @@ import msgspec
 from parallelz.client.maps.arguments import length_of
 from parallelz.client.results.held import buffer_bytes
 from parallelz.client.results.task_group import TaskRef
-from parallelz.client.wire.outgoing.slicing import are_in_memory
+from parallelz.serialize.lazy_input.passive import are_in_memory
 
 BYTES_MAX = 64 * 1024 * 1024
 TASKS_PER_ENGINE_MAX = 1000

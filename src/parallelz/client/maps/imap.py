@@ -42,7 +42,7 @@ from parallelz.client.results.held import (
     warn_unless_here,
 )
 from parallelz.client.results.map_results import SPLIT_COUNT_MAX, ResultIterator, as_arguments
-from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
+from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import TaskRef, has_failed
@@ -53,6 +53,7 @@ from parallelz.client.wire.outgoing.definitions import Fixed, Function
 from parallelz.client.wire.outgoing.slicing import Arriving, known_count
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
 from parallelz.pitfalls.linter import watching_variables
 from parallelz.serialize.lazy_input.passive import are_passive

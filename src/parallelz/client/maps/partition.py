@@ -1,6 +1,6 @@
 """Checks and reads the sequences of a map, and divides them into parts.
 
-`results.joining` joins the parts again. Errors name the item of a part that cannot be pickled.
+`results.parts` joins the parts again. Errors name the item of a part that cannot be pickled.
 """
 
 from __future__ import annotations
@@ -11,15 +11,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, SupportsIndex
 
-from parallelz.client.results.joining import Item, check_dist, cut, kind_of
-from parallelz.client.wire.outgoing.slicing import are_in_memory
-from parallelz.client.wire.queries import chunked
+from parallelz.client.results.parts import Item, check_dist, cut, kind_of
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
-from parallelz.serialize.lazy_input.passive import are_passive
+from parallelz.serialize.lazy_input.passive import are_in_memory, are_passive
 from parallelz.serialize.lazy_input.undo_log import columns_as_read, list_as_read
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
+from parallelz.structures.chunks import chunked
 
 Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""

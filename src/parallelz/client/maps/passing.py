@@ -20,9 +20,8 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import pickling
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.definitions import Fixed
-from parallelz.client.wire.outgoing.slicing import are_in_memory, calls_of, known_count
+from parallelz.client.wire.outgoing.slicing import calls_of, known_count
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.queries import chunked
 from parallelz.errors import SerializationError
 from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.protocol.safe_strings import printable
@@ -35,6 +34,7 @@ from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import define, with_rows
 from parallelz.serialize.functions.whole_script import call_with_script
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.copy_time import CopyTime
 from parallelz.serialize.map_data.copying import Row, is_plain
 from parallelz.serialize.map_data.rows import RowSource
@@ -51,6 +51,7 @@ from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Call, dump, members_of_classes
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name, copied_generators
+from parallelz.structures.chunks import chunked
 from parallelz.system.memory.gc_pause import collection_paused
 
 SAMPLE_COUNT = 4

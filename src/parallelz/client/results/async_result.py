@@ -40,7 +40,6 @@ from parallelz.client.results.outcomes import (
     METADATA_KEYS,
     Failed,
     Metadata,
-    is_parallelz_error,
     metadata_of,
     outcome_of,
 )
@@ -83,6 +82,7 @@ from parallelz.errors import (
     ParallelzError,
     SerializationError,
     failure_count,
+    is_parallelz_error,
 )
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import AbortTasks

@@ -10,12 +10,13 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
+from parallelz.client.results.debugger_time import last_closed_s
+from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import TaskRef, cancel_soon, has_failed, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.debugger import Debugged
-from parallelz.errors import NothingToDebug
+from parallelz.errors import NothingToDebug, is_parallelz_error
 from parallelz.ids import EngineId, number_of
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.serialize.functions.definitions import builtin_task
@@ -27,9 +28,6 @@ BUSY_NOTICE_S = 1.0
 COMPLETION_TIMEOUT_S = 2.0
 POLL_PERIOD_S = 0.1
 QUIT_TIMEOUT_S = 2.0
-
-last_closed_s = [-math.inf]
-"""When the user last left a debugger. Progress before that says nothing about the speed."""
 
 
 def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:

@@ -32,7 +32,7 @@ from parallelz.client.results.held import (
     may_run_elsewhere,
     warn_of_download,
 )
-from parallelz.client.results.outcomes import Failed, is_parallelz_error
+from parallelz.client.results.outcomes import Failed
 from parallelz.client.results.task_group import (
     ReturnWhen,
     TaskRef,
@@ -44,7 +44,13 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import CompositeError, RemoteError, TaskAborted, failure_count
+from parallelz.errors import (
+    CompositeError,
+    RemoteError,
+    TaskAborted,
+    failure_count,
+    is_parallelz_error,
+)
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.inputs import How

@@ -6,7 +6,6 @@ import contextlib
 import datetime
 import functools
 import itertools
-import operator
 import threading
 from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any, NoReturn, cast
@@ -32,12 +31,6 @@ from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
 from parallelz.serialize.payload import load, load_together, pickle_in
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.signals.signal_errors import pass_on_signal_error
-
-is_parallelz_error = operator.methodcaller("errisinstance", errors.ParallelzError)
-"""The ``__tracebackhide__`` of modules whose frames pytest hides.
-
-It hides them if the error is one of ours, which explains itself, but not if our code has a bug.
-"""
 
 METADATA_KEYS = (
     "msg_id",

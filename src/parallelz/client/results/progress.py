@@ -14,7 +14,7 @@ from typing import Self, TypeVar
 
 from tqdm.std import tqdm
 
-from parallelz.client.results.debugger import last_closed_s
+from parallelz.client.results.debugger_time import last_closed_s
 from parallelz.client.results.output.live_lines import NotebookLines, TerminalLines, live_lines
 from parallelz.ipython_shell import running_shell
 from parallelz.system.output import streams

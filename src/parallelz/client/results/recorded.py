@@ -22,18 +22,13 @@ from parallelz.client.results.outcomes import Metadata
 from parallelz.client.results.task_group import TaskRef, deadline_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Answer, Submission
-from parallelz.client.wire.queries import (
-    IDS_COUNT_MAX,
-    Record,
-    ask_recorder,
-    chunked,
-    records_of,
-)
+from parallelz.client.wire.queries import IDS_COUNT_MAX, Record, ask_recorder, records_of
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
 from parallelz.serialize.inputs import How
 from parallelz.store.restored import Ends, ended_from
+from parallelz.structures.chunks import chunked
 
 POLL_PERIOD_S = 0.1
 TROUBLE_PAUSE_S = 1.0  # after an error of the database

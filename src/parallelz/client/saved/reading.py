@@ -11,7 +11,7 @@ from typing import Any
 
 from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
-from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
+from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.saved.hosts import own_home, visiting
@@ -19,13 +19,20 @@ from parallelz.client.saved.saved_map import SavedMap
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Answer
-from parallelz.client.wire.queries import IDS_COUNT_MAX, chunked, known_statuses
-from parallelz.errors import CompositeError, RemoteError, SerializationError, TaskLost
+from parallelz.client.wire.queries import IDS_COUNT_MAX, known_statuses
+from parallelz.errors import (
+    CompositeError,
+    RemoteError,
+    SerializationError,
+    TaskLost,
+    is_parallelz_error,
+)
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import AskQueues
 from parallelz.store import saved_maps
 from parallelz.store.saved_requests import Delete, Open
+from parallelz.structures.chunks import chunked
 from parallelz.system.memory.gc_pause import collection_paused
 
 __tracebackhide__ = is_parallelz_error

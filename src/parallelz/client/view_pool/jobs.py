@@ -16,13 +16,19 @@ from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar, cast
 
 from parallelz.client.maps.imap import OUTSTANDING_PER_ENGINE, Feed, Group
-from parallelz.client.results.outcomes import Failed, is_parallelz_error
+from parallelz.client.results.outcomes import Failed
 from parallelz.client.results.output.display import KINDS
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import cancel_soon, deadline_of, places_of, time_left
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import ClientClosed, ClusterError, RemoteError, as_original
+from parallelz.errors import (
+    ClientClosed,
+    ClusterError,
+    RemoteError,
+    as_original,
+    is_parallelz_error,
+)
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.signals import waits

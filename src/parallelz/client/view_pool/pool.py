@@ -24,16 +24,15 @@ from parallelz.client.maps.partition import (
     numbering_items,
 )
 from parallelz.client.results.map_results import as_arguments
-from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.view_pool.jobs import Callback, Jobs, PoolIterator, PoolResult
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.wire.closing import exit_handler
-from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import ParallelzError, SerializationError
+from parallelz.errors import ParallelzError, SerializationError, is_parallelz_error
 from parallelz.pitfalls.linter import watching_variables
 from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.lazy_input.undo_log import list_as_read
 from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.unsendable import never_sent

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from parallelz.client import engines
 from parallelz.client.engines import Targets
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.direct import DirectView
 from parallelz.client.views.view import Owner, View
 from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.errors import is_parallelz_error
 
 __tracebackhide__ = is_parallelz_error
 

@@ -21,9 +21,9 @@ from parallelz.client.maps.partition import (
     slices,
 )
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.joining import AsyncJoinedResult, check_dist, cut
+from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
-from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.client.results.parts import check_dist, cut
 from parallelz.client.suggestions import OF_VIEWS, explaining
 from parallelz.client.views.submitting import (
     options_with,
@@ -35,7 +35,7 @@ from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.targets import targets_by_position
-from parallelz.errors import CannotCache, ParallelzError
+from parallelz.errors import CannotCache, ParallelzError, is_parallelz_error
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import ClearEngines
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition

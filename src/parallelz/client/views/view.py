@@ -47,7 +47,7 @@ from parallelz.client.results.map_results import (
     as_arguments,
     warn_of_downloads,
 )
-from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
+from parallelz.client.results.outcomes import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.flags import (
@@ -81,16 +81,18 @@ from parallelz.client.views.submitting import (
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function, UserFunction
 from parallelz.client.wire.outgoing.initializers import Initializers
-from parallelz.client.wire.outgoing.slicing import are_in_memory, known_count
+from parallelz.client.wire.outgoing.slicing import known_count
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.compat.targets import targets_by_position
+from parallelz.errors import is_parallelz_error
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pitfalls.linter import check_cached_chunks, watching_variables
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.tags import TagValue
 from parallelz.serialize.functions.definitions import builtin_task, named_definition
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.lazy_input.undo_log import columns_as_read
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in

@@ -54,7 +54,6 @@ from parallelz.client.wire.outgoing.slicing import (
     PreparedTask,
     Slicer,
     Take,
-    are_in_memory,
     calls_as_read,
     groups_of,
     known_count,
@@ -79,7 +78,7 @@ from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.serialize.lazy_input.passive import are_passive
+from parallelz.serialize.lazy_input.passive import are_in_memory, are_passive
 from parallelz.serialize.payload import (
     Call,
     Payload,

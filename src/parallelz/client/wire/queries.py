@@ -6,8 +6,7 @@ after all earlier records. So clients always read their own writes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -16,6 +15,7 @@ from parallelz.client.wire.connection import Connection, Request
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AskHistory, AskState, Question
+from parallelz.structures.chunks import chunked
 
 IDS_COUNT_MAX = 5_000  # ids per query
 SLOW = "the history is slow to answer: it first writes all earlier tasks"
@@ -99,16 +99,6 @@ def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskI
         if task_id not in found:
             raise KeyError(f"No such message: {task_id}")
     return found
-
-
-def chunked(items: Iterable[T], length: int) -> Iterator[tuple[T, ...]]:
-    """Divide `items` into parts of `length`; the last one may be shorter.
-
-    >>> list(chunked("abcde", 2))
-    [('a', 'b'), ('c', 'd'), ('e',)]
-    """
-    iterator = iter(items)
-    return iter(lambda: tuple(islice(iterator, length)), ())
 
 
 # -- the controller --------------------------------------------------------------------

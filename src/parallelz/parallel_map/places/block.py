@@ -7,9 +7,8 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from contextvars import ContextVar
 from types import TracebackType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from parallelz.client.client import Client
 from parallelz.client.error_hooks import give_hints
@@ -17,48 +16,13 @@ from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.cluster.for_pools import config_of
 from parallelz.errors import ParallelzError
 from parallelz.parallel_map.map_call import default_cluster_options
+from parallelz.parallel_map.open_blocks import Block, innermost, unentered
 from parallelz.parallel_map.place_options import warn_of_new_profile, without_negative_n
 from parallelz.parallel_map.workers import Workers, serving
 from parallelz.pool.own_cluster import OwnCluster
 from parallelz.protocol.safe_strings import brief_repr
-from parallelz.system.output.warn_user import warn_user
-from parallelz.warning_categories import UsageWarning
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-
-class Block(NamedTuple):
-    """The engines of `using`, the most that it can have, and the process that entered it."""
-
-    workers: Workers
-    size_max: float
-    pid: int
-
-
-_current: ContextVar[Block | None] = ContextVar("block", default=None)
-
-
-def current_block() -> Block | None:
-    """Return the innermost block of this context; a forked process has none."""
-    block = _current.get()
-    return block if block is not None and block.pid == os.getpid() else None
-
-
-_unentered: dict[object, int] = {}
-"""A mark for each call of `using` that has had no effect so far, with the id of its thread."""
-
-
-def warn_of_unentered() -> None:
-    """Warn once if this thread has called `using` without entering its block."""
-    marks = [mark for mark, thread in [*_unentered.items()] if thread == threading.get_ident()]
-    for mark in marks:
-        _unentered.pop(mark, None)
-    if marks:
-        warn_user(
-            "parallelz.using(...) was called without `with`, so this map does not run there."
-            " Put the map inside `with parallelz.using(...):`",
-            UsageWarning,
-        )
 
 
 class _Using(AbstractContextManager[None]):
@@ -67,10 +31,10 @@ class _Using(AbstractContextManager[None]):
     def __init__(self, client: object, cluster_options: dict[str, Any]) -> None:
         self._block = _block(client, cluster_options)
         self._mark = object()
-        _unentered[self._mark] = threading.get_ident()
+        unentered[self._mark] = threading.get_ident()
 
     def __enter__(self) -> None:
-        _unentered.pop(self._mark, None)
+        unentered.pop(self._mark, None)
         self._block.__enter__()
 
     def __exit__(
@@ -82,7 +46,7 @@ class _Using(AbstractContextManager[None]):
         self._block.__exit__(kind, error, trace)
 
     def __call__(self, function: F) -> F:
-        _unentered.pop(self._mark, None)
+        unentered.pop(self._mark, None)
         return self._block(function)
 
 
@@ -136,8 +100,8 @@ def _block(client: object, cluster_options: dict[str, Any]) -> Iterator[None]:
         else:
             workers = Workers(_view_of(client))
         # Not `reset`, because each cell of a notebook may have a context of its own.
-        stack.callback(_current.set, _current.get())
-        _current.set(Block(workers, size_max, os.getpid()))
+        stack.callback(innermost.set, innermost.get())
+        innermost.set(Block(workers, size_max, os.getpid()))
         try:
             yield
         except Exception as error:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.workers import Workers, serving
 from parallelz.pitfalls.linter import check_open_files
 from parallelz.pool.forks import Forks
 from parallelz.pool.own_cluster import OwnCluster
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.unsharing.connections import SHARED_WARNING
 from parallelz.warning_categories import CorrectnessWarning

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from types import CodeType, GeneratorType
 from typing import Any
 
+from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import imported_class
 
 _SAMPLES: list[Any] = [
@@ -99,3 +100,8 @@ def _only_arranges(code: CodeType) -> bool:
     """Return whether code is like ``((table, x) for x in xs)``: one loop, and no operation."""
     names = [each.opname for each in dis.get_instructions(code)]
     return names.count("FOR_ITER") == 1 and all(name.startswith(_ARRANGING) for name in names)
+
+
+def are_in_memory(sequences: Iterable[object]) -> bool:
+    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
+    return {*map(type, sequences)} <= {list, tuple, range, array_type()}

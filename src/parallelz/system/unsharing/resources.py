@@ -38,7 +38,7 @@ class ProgramResources:
     """
 
     def __init__(self, objects: list[object], fds: Iterable[int]) -> None:
-        self._objects = objects
+        self.objects = objects
         self.files = files.OpenFiles(objects, fds)
         self.connections = connections.connections_among(
             self.files.descriptors.values(), objects
@@ -57,8 +57,8 @@ class ProgramResources:
         for each in self.connections:
             if each.is_open():
                 each.disconnect()
-        thread_pools.reset(self._objects)
-        self._queues = queues.InheritedQueues(self._objects)
+        thread_pools.reset(self.objects)
+        self._queues = queues.InheritedQueues(self.objects)
         leave_screen()
 
     def check_queues(self, warn: Callable[[str], object]) -> None:

@@ -41,7 +41,6 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.lazy_input.undo_log import rows_as_read
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
-from parallelz.serialize.reducers.arrays import array_type
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
@@ -71,11 +70,6 @@ def calls_as_read(kind: int, calls: Iterable[Call]) -> list[Call]:
     """Read calls from `calls_of` whose inputs may change their earlier items."""
     rows = rows_as_read(map(operator.itemgetter(1), calls))
     return [*zip(repeat(kind), rows, repeat(dict[str, object]()))]
-
-
-def are_in_memory(sequences: Iterable[object]) -> bool:
-    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
-    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
 
 
 def known_count(sequences: Sequence[Any]) -> int:

@@ -8,8 +8,8 @@ from __future__ import annotations
 import functools
 import os
 
+from parallelz.settings import TASK_CLUSTER_VARIABLE
 from parallelz.system.output.warn_user import warn_user
-from parallelz.transport import task_cluster
 from parallelz.warning_categories import PerformanceWarning
 
 _RANK_COUNTS = ("SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
@@ -19,7 +19,7 @@ def mention_idle_nodes() -> None:
     """Warn once, unless this is a task or a rank, whose peers may use the other nodes."""
     node_count = os.environ.get("SLURM_JOB_NUM_NODES") or "1"
     is_rank = any(os.environ.get(name, "1") != "1" for name in _RANK_COUNTS)
-    if node_count != "1" and not is_rank and task_cluster.VARIABLE not in os.environ:
+    if node_count != "1" and not is_rank and TASK_CLUSTER_VARIABLE not in os.environ:
         _warn_once(node_count)
 
 

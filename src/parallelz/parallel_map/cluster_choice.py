@@ -1,0 +1,119 @@
+"""Chooses the cluster of a map: that of its block, a forked one, the kept one, or a new one."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from typing import NoReturn
+
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.cluster.for_pools import runs_this_python_in_jobs
+from parallelz.options.map_mode import LOOP_MODE
+from parallelz.parallel_map.lost_forks import LostForks
+from parallelz.parallel_map.open_blocks import Block
+from parallelz.parallel_map.placement import Placement
+from parallelz.parallel_map.places.forked_cluster import forked_workers
+from parallelz.parallel_map.places.kept_cluster import keeper, kept_workers
+from parallelz.parallel_map.places.new_cluster import new_workers
+from parallelz.parallel_map.start_notice import start_notice
+from parallelz.parallel_map.workers import Workers
+from parallelz.pitfalls.linter import check_open_files
+from parallelz.pool.forks import may_fork
+from parallelz.pool.own_cluster import OwnCluster
+
+HOST_RETRIES = 3  # for the items of a cached map, which its next run would repeat anyway
+
+
+class CacheMiss(Exception):
+    """A map on `ClusterChoice.no_workers` has something to compute."""
+
+
+class ClusterChoice:
+    """Starts or finds the engines for one map."""
+
+    def __init__(self, placement: Placement) -> None:
+        self._placement = placement
+        self.lost_forks = LostForks()
+
+    @contextmanager
+    def workers(self) -> Iterator[Workers]:
+        """Yield the workers, whose view has the options of the map."""
+        began_s = time.monotonic()
+        with self.lost_forks, ExitStack() as started, self._start(started) as workers:
+            ready_s = time.monotonic()
+            yield workers._replace(view=self._with_options(workers.view))
+            work_s = time.monotonic() - ready_s
+        if self._placement.block is None:
+            start_notice.note_map(time.monotonic() - began_s, work_s)
+
+    def may_spare_jobs(self) -> bool:
+        """Return whether to try the cache with `no_workers` first."""
+        if (
+            self._placement.block
+            or self._placement.is_local
+            or not self._placement.call.flags.get("cache")
+        ):
+            return False
+        with OwnCluster(self._placement.options) as own:
+            return runs_this_python_in_jobs(own.cluster)
+
+    @contextmanager
+    def no_workers(self) -> Iterator[Workers]:
+        """Yield a view that finds cached results, and raises `CacheMiss` for any other."""
+        with OwnCluster({}) as own:
+            own.start(has_engines=False)
+            with own.connected() as client:
+                client.connection.definitions.versions.expects_others = lambda: False
+                yield Workers(self._with_options(_CacheOnlyView(client, None)))
+
+    def _with_options(self, view: LoadBalancedView) -> LoadBalancedView:
+        view = view.with_flags(**self._placement.call.given_flags)
+        mode = LOOP_MODE._replace(
+            copies=bool(self._placement.call.copy), fresh_workers=view._mode.fresh_workers
+        )
+        forbids_retries = vars(view).get("retries") == 0  # the default is not in `vars`
+        if view._cache is not None and not (self._placement.is_local or forbids_retries):
+            mode = mode._replace(host_retries=HOST_RETRIES)
+        return view._with_mode(mode)
+
+    def _start(self, started: ExitStack) -> AbstractContextManager[Workers]:
+        if self._placement.block is not None:
+            check_open_files(self._placement.call.f, None)
+            # The program cannot undo what tasks did: its ``memo.clear()`` changes nothing here.
+            self._placement.block.workers.connection.definitions.reset_written()
+            return nullcontext(self._limited(self._placement.block))
+        own = started.enter_context(OwnCluster(self._placement.options))
+        if may_fork(
+            own.cluster,
+            self._placement.call.context,
+            is_expected=False,
+            blame=self.lost_forks.blame,
+        ):
+            return forked_workers(self._placement.call, own, started)
+        check_open_files(self._placement.call.f, None)
+        if self._placement.is_local and keeper.wants(self._placement.options):
+            started.close()
+            return kept_workers(self._placement.options, self._placement.n)
+        return new_workers(own, started, self._placement.options, self._placement.count)
+
+    def _limited(self, block: Block) -> Workers:
+        view = block.workers.view
+        n = (
+            self._placement.n
+            if self._placement.n > 0
+            else max(len(view) + 1 + self._placement.n, 1)
+        )
+        if self._placement.n == -1 or n >= min(
+            block.size_max, self._placement.count, view.max_running or n + 1
+        ):
+            return block.workers
+        return block.workers._replace(view=view.with_flags(max_running=n))
+
+
+class _CacheOnlyView(LoadBalancedView):
+    def _submitter(self) -> Callable[..., NoReturn]:
+        def submit(*_: object) -> NoReturn:
+            raise CacheMiss
+
+        return submit

@@ -1,0 +1,55 @@
+"""The back end of `parallelz.map` that gives the work to a balanced view of a cluster."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, suppress
+
+from parallelz.errors import is_parallelz_error
+from parallelz.parallel_map.cluster_choice import CacheMiss, ClusterChoice
+from parallelz.parallel_map.finished import MapResults
+from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.map_errors import end_map
+from parallelz.parallel_map.placement import Placement
+from parallelz.parallel_map.workers import Workers
+
+__tracebackhide__ = is_parallelz_error
+
+
+def run(placement: Placement, results: MapResults) -> None:
+    """Run a map, and put what it gives into `results`."""
+    choice = ClusterChoice(placement)
+    if choice.may_spare_jobs():
+        with suppress(CacheMiss):
+            _run_on(choice.no_workers(), placement.call, results)
+            return
+    _run_on(choice.workers(), placement.call, results)
+    choice.lost_forks.explain(results.values)
+
+
+def _run_on(place: AbstractContextManager[Workers], call: MapCall, results: MapResults) -> None:
+    with place as workers:
+        workers.check(call.f, call.sequences)
+        result = workers.view.map_async(
+            call.f,
+            *call.sequences,
+            chunksize=call.chunksize,
+            return_exceptions=call.return_exceptions,
+        )
+
+        def end(error: BaseException) -> dict[int, object]:
+            end_map(error, workers, result._unfinished, call.sequences)
+            return result._take_finished()
+
+        try:
+            results.values = result._get_as_loop(
+                has_bar=bool(call.progress), label=workers.view.label
+            )
+        except BaseException as error:
+            results.stop_early(error, end)
+            raise
+    results.streams = workers.view._streams
+    if workers.view.cache:
+        from parallelz.client.cache.results import CACHED  # slow to import
+
+        sessions = (submission.session_id for submission, _ in result._places)
+        results.cached = {number for number, each in enumerate(sessions) if each == CACHED}

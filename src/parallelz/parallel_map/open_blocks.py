@@ -1,0 +1,48 @@
+"""Knows which block of `using` the program is in, without importing what blocks need."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, NamedTuple
+
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
+
+if TYPE_CHECKING:
+    from parallelz.parallel_map.workers import Workers
+
+
+class Block(NamedTuple):
+    """The engines of `using`, the most that it can have, and the process that entered it."""
+
+    workers: Workers
+    size_max: float
+    pid: int
+
+
+innermost: ContextVar[Block | None] = ContextVar("block", default=None)
+
+
+def current_block() -> Block | None:
+    """Return the innermost block of this context; a forked process has none."""
+    block = innermost.get()
+    return block if block is not None and block.pid == os.getpid() else None
+
+
+unentered: dict[object, int] = {}
+"""A mark for each call of `using` that has had no effect so far, with the id of its thread."""
+
+
+def warn_of_unentered() -> None:
+    """Warn once if this thread has called `using` without entering its block."""
+    marks = [mark for mark, thread in [*unentered.items()] if thread == threading.get_ident()]
+    for mark in marks:
+        unentered.pop(mark, None)
+    if marks:
+        warn_user(
+            "parallelz.using(...) was called without `with`, so this map does not run there."
+            " Put the map inside `with parallelz.using(...):`",
+            UsageWarning,
+        )

@@ -1,0 +1,65 @@
+"""What the program has said about how its workers start, and where it runs itself."""
+
+from __future__ import annotations
+
+import sys
+from traceback import walk_stack
+
+from parallelz.ipython_shell import running_shell
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules import user_modules
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.forks import (
+    FORKS_SAFELY,
+)
+from parallelz.system.python import internals
+from parallelz.system.python.lending import is_on_engine
+from parallelz.warning_categories import UsageWarning
+
+_METHODS = ("fork", "forkserver", "spawn")
+
+
+def check_context(context: object) -> None:
+    """Warn about the name of a start method that does not exist."""
+    if isinstance(context, str) and context not in _METHODS:
+        warn_user(
+            f'the context {context!r} is unknown, and has no effect. Pass "spawn" for workers'
+            ' that are new processes, or "fork" for forks of the program',
+            UsageWarning,
+        )
+
+
+def method_of(context: object) -> str | None:
+    """Return the start method that a name or a context of `multiprocessing` stands for."""
+    if isinstance(context, str):
+        return context if context in _METHODS else None
+    return internals.start_method_of(context)
+
+
+def wants_forks(context: object) -> bool:
+    """Return whether the program has asked for forks, or has left the choice to Linux."""
+    return _chosen_method(context) in ((None, "fork") if FORKS_SAFELY else ("fork",))
+
+
+def is_kernel_or_engine() -> bool:
+    """Return whether this is a notebook's kernel or a worker, which are never forked."""
+    in_kernel = "ipykernel" in sys.modules and hasattr(running_shell(), "kernel")
+    return in_kernel or is_on_engine()
+
+
+def _chosen_method(context: object) -> str | None:
+    """Return the start method that the program has asked for, if any."""
+    if name := method_of(context):
+        return name
+    module = sys.modules.get("multiprocessing")
+    method: str | None = module.get_start_method(allow_none=True) if module else None
+    if module is None or method != module.get_all_start_methods()[0]:
+        return method
+    # The first Lock or Queue fixes the default, which then looks as if it had been chosen.
+    word = "set_start_method"
+    frames = (frame for frame, _ in walk_stack(sys._getframe()))
+    scripts = (each.f_code for each in frames if each.f_globals.get("__name__") == "__main__")
+    if any(word in facts_of(code).words for code in scripts):
+        return method
+    sources = user_modules.current().sources.values()
+    return method if any(word in (each.text or "") for each in sources) else None
