@@ -32,6 +32,8 @@ from parallelz.protocol.messages import (
 SomeTargets = SupportsIndex | str | slice | Sequence[SupportsIndex]
 Targets = SomeTargets | None
 
+NAMED_COUNT_MAX = 8  # engines in an error
+
 BAR_DELAY_S = 0.5
 """A notebook shows a progress bar for engines only after this time."""
 
@@ -76,15 +78,15 @@ def resolve(connection: Connection, targets: Targets) -> int | list[int]:
     elif isinstance(targets, str):
         raise TypeError(f"{targets!r} not valid str target, must be 'all'")
     if not ids:
-        raise NoEnginesRegistered
+        raise _no_engines(connection)
     if isinstance(targets, slice):
         return ids[targets]
     if integer_of(targets) is None and isinstance(targets, Iterable):
-        return [_engine_id(target, ids) for target in targets]
-    return _engine_id(targets, ids)
+        return [_engine_id(connection, target, ids) for target in targets]
+    return _engine_id(connection, targets, ids)
 
 
-def _engine_id(target: object, ids: list[int]) -> int:
+def _engine_id(connection: Connection, target: object, ids: list[int]) -> int:
     number = integer_of(target)
     if number is None:
         raise TypeError(
@@ -93,8 +95,35 @@ def _engine_id(target: object, ids: list[int]) -> int:
     if number < 0 and -number <= len(ids):
         return ids[number]
     if number not in ids:
-        raise IndexError(f"No such engine: {number}")
+        raise IndexError(f"No such engine: {number}. {_present_text(connection)}")
     return number
+
+
+def _present_text(connection: Connection) -> str:
+    """Return which ids there are. Restarted MPI ranks have new ones, so give their ranks."""
+    names = [
+        f"{engine_id} (rank {each.peer.mpi_rank})" if each.peer.mpi_program else f"{engine_id}"
+        for engine_id, each in connection.ledger.engines.items()
+    ]
+    if len(names) > NAMED_COUNT_MAX:
+        names[NAMED_COUNT_MAX - 2 : -1] = ["..."]
+    return f"The present ids are {', '.join(names)}"
+
+
+def _no_engines(connection: Connection) -> NoEnginesRegistered:
+    """Return the error for a call while there are no engines."""
+    past = [*connection.ledger.past_engines.values()]
+    if not (past and past[-1].peer.mpi_program):
+        return NoEnginesRegistered()
+    size = past[-1].peer.mpi_size
+    text = "This operation requires engines, but the MPI ranks have ended."
+    if not connection.why_no_engines():
+        text += " After a crash or cancel(), they usually restart by themselves within seconds."
+    return NoEnginesRegistered(
+        f"{text} To start new ones, call rc.cluster.restart_engines_sync(). If a command has"
+        f" started the cluster, run `ipclusterz engines --engines=mpi -n {size}`"
+        " with its profile."
+    )
 
 
 def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
@@ -127,9 +156,12 @@ def check_present(
     for engine_id in () if targets is None or isinstance(targets, str) else chosen:
         if engine_id not in engines:
             cause = connection.ledger.causes.get(engine_id, "no engine has this id")
-            raise EngineError(f"engine {engine_id} is gone: {cause}")
+            error = EngineError(f"engine {engine_id} is gone: {cause}")
+            if engines:
+                error.add_note(f"{_present_text(connection)}. To use them, make a new view.")
+            raise error
     if not chosen:
-        raise NoEnginesRegistered
+        raise _no_engines(connection)
     return chosen
 
 

@@ -38,7 +38,9 @@ from parallelz.protocol.messages import (
     SayHello,
     Welcome,
 )
+from parallelz.protocol.safe_strings import printable
 from parallelz.system.files.descriptors import LIMIT_ADVICE, open_files_max
+from parallelz.system.output.last_words import quote_of_rank
 from parallelz.system.processes.job_control import advice_for_stopped
 from parallelz.system.processes.pids import state_of
 from parallelz.system.processes.shell_scripts import setup_failures
@@ -433,7 +435,8 @@ class Membership:
         if session.role == "recorder":
             self._recording.give_up(session.peer.pid)
         if session.role == "engine":
-            self.lose(session, EngineDied(session.id, cause), now_s, may_return=True)
+            death = EngineDied(session.id, _with_last_words(cause, session.peer))
+            self.lose(session, death, now_s, may_return=True)
         else:
             self._forget(session, cause, now_s, may_return=session.role != "recorder")
         for routing_id in routes:
@@ -549,6 +552,15 @@ class Membership:
                     self.expect(session, now_s)
                 else:
                     self._suspect(session, now_s)
+
+
+def _with_last_words(cause: str, peer: PeerInfo) -> str:
+    """Complete why an engine is lost if it is an MPI rank, which no supervisor reports on."""
+    if not peer.mpi_program:
+        return cause
+    cause += f". It was MPI rank {peer.mpi_rank}, and all ranks end together."
+    quoted = quote_of_rank(peer.output_prefix) if peer.output_prefix else ""
+    return f"{cause}\n{printable(quoted)}" if quoted else cause
 
 
 def _start_of(controller_id: str) -> int:

@@ -20,7 +20,7 @@ from parallelz.engine.options import EngineOptions, check_engine_count, restart_
 from parallelz.engine.runtime import hints
 from parallelz.engine.runtime.startup import initial_names
 from parallelz.engine.supervisor.batch_job import drain_delay_s, lead_job
-from parallelz.engine.supervisor.children import Plan, run_engine
+from parallelz.engine.supervisor.children import Plan, log_path, run_engine
 from parallelz.engine.supervisor.supervisor import Supervisor
 from parallelz.errors import ClusterError, ConnectionFileError, ParallelzError
 from parallelz.ids import SessionId
@@ -254,6 +254,11 @@ def _run_rank(plan: Plan, module: str) -> int:
         cores = affinity()
         neighbours = mpi.COMM_WORLD.Split_type(mpi.COMM_TYPE_SHARED)
         count = neighbours.allgather(cores).count(cores)
+    if plan.log_dir is not None:
+        # Without a supervisor, only files on disk keep the last words of a crash. With the pid,
+        # the next rank of this number does not erase them.
+        log = log_path(plan.log_dir.absolute(), f"rank-{rank}-{os.getpid()}")
+        mpi_world.output_prefix = str(log.with_suffix(""))
     return run_engine(
         plan._replace(engine_count=count), new_session_id(), log_name=f"rank-{rank}"
     )

@@ -107,6 +107,7 @@ class MPIWorld(msgspec.Struct):
     program: str = ""
     rank: int = 0
     size: int = 1
+    output_prefix: str = ""
 
 
 mpi_world = MPIWorld()
@@ -133,6 +134,7 @@ def peer_info() -> PeerInfo:
         mpi_program=mpi_world.program,
         mpi_rank=mpi_world.rank,
         mpi_size=mpi_world.size,
+        output_prefix=mpi_world.output_prefix,
     )
 
 

@@ -10,9 +10,17 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
+from helpers_ipython import running_shell
 from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 
-from parallelz import Cluster, ClusterError, CompositeError
+from parallelz import (
+    AlreadyDisplayedError,
+    Cluster,
+    ClusterError,
+    CompositeError,
+    EngineError,
+    NoEnginesRegistered,
+)
 
 pytestmark = pytest.mark.service
 
@@ -133,3 +141,60 @@ def test_engines_are_in_the_order_of_ranks_also_after_a_restart(tmp_path: Path) 
         rc.cluster.restart_engines_sync()
         wait_until(rc, lambda: rc.ids == [3, 4, 5])
         assert rc[:]["MPI.COMM_WORLD.rank"] == [0, 1, 2]
+
+
+@pytest.mark.filterwarnings("ignore:tasks wait")
+def test_a_cell_ends_after_a_failed_rank_and_its_advice_works(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cell = "assert mpi_rank, 'the mesh is bad'\nMPI.COMM_WORLD.barrier()"
+    with running_shell() as shell, Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:
+        shell.user_ns["world"], before = rc, rc[:]
+        with pytest.raises(AlreadyDisplayedError):
+            shell.run_cell_magic("px", "", cell)
+        shown = capsys.readouterr().err
+        assert "AssertionError: the mesh is bad" in shown
+        assert "still running on engine 1." in shown
+        assert "call world.cancel()." in shown
+        rc.cancel(grace=0.1)
+        wait_until(rc, lambda: rc.ids == [2, 3])
+        present = r"The present ids are 2 \(rank 0\), 3 \(rank 1\)"
+        with pytest.raises(IndexError, match=present):
+            rc[0]
+        with pytest.raises(EngineError, match=present):
+            before.apply_sync(abs, 1)
+        with pytest.raises(CompositeError) as raised:
+            shell.run_cell_magic("px", "--no-stream", cell)
+        assert "the mesh is bad" in str(raised.value)
+
+
+def test_the_last_words_of_a_rank_are_in_its_error_and_outlast_restarts(tmp_path: Path) -> None:
+    def solve(how: str) -> None:
+        import ctypes
+        import os
+
+        from mpi4py import MPI
+
+        print("giving up, by", how)
+        os.write(2, b"the matrix is singular\n")
+        if how == "crash":
+            ctypes.string_at(0)  # MPI prints a long backtrace
+        elif how == "abort":
+            MPI.COMM_WORLD.Abort(3)
+
+    with Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:
+        earlier = rc[1].apply_async(solve, "returning")
+        earlier.get(TIMEOUT_S)
+        assert earlier.stdout == "giving up, by returning\n"
+        for how, ids_after in (("crash", [2, 3]), ("abort", [])):
+            with pytest.raises(EngineError, match="It was MPI rank 1") as raised:
+                rc[-1].apply_async(solve, how).get(TIMEOUT_S)
+            assert f"stdout:\n    giving up, by {how}\n" in str(raised.value)
+            assert "stderr:\n    the matrix is singular\n" in str(raised.value)
+            wait_until(rc, lambda ids=ids_after: rc.ids == ids)
+        files = (tmp_path / "log" / "engines-1").glob("*rank-1-*.stderr")
+        assert ["singular" in each.read_text() for each in files] == [True, True]
+        with pytest.raises(NoEnginesRegistered, match=r"rc\.cluster\.restart_engines_sync"):
+            rc[:]
+        rc.cluster.restart_engines_sync()
+        wait_until(rc, lambda: rc.ids == [4, 5])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 
 from parallelz.client.magics.cell_output import (
@@ -15,13 +16,21 @@ from parallelz.client.magics.options import NO_SIGNAL, CellOptions
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.output.reader import OutputReader
+from parallelz.client.results.task_group import RANKS_WAIT_S, is_on_ranks
 from parallelz.client.views.direct import DirectView
-from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
+from parallelz.errors import (
+    AlreadyDisplayedError,
+    CompositeError,
+    EngineError,
+    RemoteError,
+    failure_count,
+)
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.options.values import signal_name
 from parallelz.system.output import streams
 
 POLL_PERIOD_S = 0.05
+DEAD_RANK_WAIT_S = 5.0  # until MPI has ended the other ranks; Open MPI takes up to two seconds
 
 
 class Interrupted(KeyboardInterrupt):
@@ -43,6 +52,8 @@ class CellWatch:
         self._failures: list[tuple[int, Exception]] = []  # not shown yet
         self._failed_s = 0.0  # when the first of these came
         self._has_failed = False
+        self._is_on_ranks = is_on_ranks(result._connection, result._submission)
+        self._stuck_s = math.inf  # from then on, ranks seem to wait for one that has failed
         make_output = NotebookOutput if is_notebook() else TerminalOutput
         readers = [OutputReader(place) for place in result._places] if options.stream else []
         self._output = make_output(
@@ -54,6 +65,8 @@ class CellWatch:
 
     def finish(self) -> None:
         """Wait for the end, then show the values of the cell.
+
+        On MPI ranks, the wait ends soon after an error, because the others may never finish.
 
         Raises
         ------
@@ -72,11 +85,15 @@ class CellWatch:
             self._result.display_outputs(
                 self._options.groupby, result_only=self._options.stream
             )
+        elif self._is_stuck():
+            self._advise_on_ranks()
         if is_interrupted:
             if is_notebook():
                 raise Interrupted("the cell was interrupted")
         elif self._has_failed:
             raise self._displayed_error() from None
+        elif not self._options.stream and not self._result.ready():
+            raise self._error()
         elif not self._options.stream:
             self._result.get()
 
@@ -105,16 +122,23 @@ class CellWatch:
         KeyboardInterrupt at the jump from the end of a loop to its start.
         """
         is_done = False
-        while not is_done:
+        while not (is_done or self._is_stuck()):
             is_done = self._result.wait(POLL_PERIOD_S)
             debug_stopped(self._result._connection, self._show_all)
             self._show_new(is_last=is_done, shows_errors=shows_errors)
+
+    def _is_stuck(self) -> bool:
+        """Return whether a rank has failed, and its error was shown, but others do not end."""
+        return time.monotonic() >= self._stuck_s and not self._failures
 
     def _show_new(self, *, is_last: bool, shows_errors: bool) -> None:
         """Show what is new."""
         for number in [n for n, result in self._running.items() if result.ready()]:
             result = self._running.pop(number)
             error = result.exception()
+            if error is not None and self._is_on_ranks:
+                wait_s = DEAD_RANK_WAIT_S if isinstance(error, EngineError) else RANKS_WAIT_S
+                self._stuck_s = min(self._stuck_s, time.monotonic() + wait_s)
             if error is not None and shows_errors and self._options.stream:
                 self._failed_s = self._failed_s if self._failures else time.monotonic()
                 self._failures.append((int(result.engine_id), error))
@@ -154,6 +178,9 @@ class CellWatch:
 
     def _give_up(self) -> None:
         """Say which engines are still busy, and how to free them."""
+        if self._is_on_ranks:
+            self._stuck_s, self._failures = -math.inf, []  # so `finish` gives the advice
+            return
         engine_ids = sorted(int(result.engine_id) for result in self._running.values())
         _print_note(
             f"No longer waiting for engines {ranges_text(engine_ids)}, which are still busy."
@@ -161,9 +188,30 @@ class CellWatch:
             f" rc.shutdown({engine_ids}, restart=True)"
         )
 
-    def _displayed_error(self) -> AlreadyDisplayedError:
-        error = self._result.exception()
+    def _advise_on_ranks(self) -> None:
+        """Say which ranks are still busy, and how to free them. They restart only together."""
+        engines = ranges_text(int(result.engine_id) for result in self._running.values())
+        variables = getattr(running_shell(), "user_ns", {})
+        names = (name for name, each in [*variables.items()] if each is self._view.client)
+        name = next((each for each in names if not each.startswith("_")), "")
+        call = f"{name}.cancel()" if name else "cancel() of your client"
+        streams.write(
+            "stderr",
+            f"The cell is still running on engine{'s' * (len(self._running) > 1)} {engines}."
+            " In a collective call, MPI ranks wait forever for one that has stopped.\n"
+            f"To end the cell, call {call}. If necessary, that restarts all ranks, with new ids"
+            " and without their variables.\n",
+        )
+
+    def _error(self) -> Exception:
+        """Return the error of the engines that have ended."""
+        result = self._result
+        error = result.exception() if result.ready() else result._error_so_far()
         assert error is not None
+        return error
+
+    def _displayed_error(self) -> AlreadyDisplayedError:
+        error = self._error()
         if not isinstance(error, RemoteError):
             message = failure_count(1, len(self._result), "%px")
             error = CompositeError(message, [error])

@@ -10,25 +10,23 @@ from __future__ import annotations
 import codecs
 import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
 from parallelz.system.files import open_fd, read_at
 from parallelz.system.memory.memory_files import appender_of, free_range, new_memory_file
+from parallelz.system.output.last_words import output_paths, plain
 
-QUOTED_LINES_COUNT = 5
-QUOTED_LENGTH_MAX = 2000
 _TAIL_BYTES = 256
 
 
-def new_files(log: Path | None = None) -> list[int]:
-    """Return the files for an engine's descriptors; they are beside its `log` if given."""
-    if log is None:
+def new_files(prefix: str = "") -> list[int]:
+    """Return the files for an engine's descriptors; with the `prefix` of a path, on disk."""
+    if not prefix:
         return [new_memory_file("parallelz-stdout"), new_memory_file("parallelz-stderr")]
     flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
-    return [open_fd(log.with_suffix(end), flags) for end in (".stdout", ".stderr")]
+    return [open_fd(path, flags) for path in output_paths(prefix)]
 
 
 class CapturedDescriptor:
@@ -80,15 +78,25 @@ class CapturedDescriptor:
         self._position += len(rest)
         self._tail = (tail + head + rest)[-_TAIL_BYTES:]
         self._free()
-        return self._decode(_plain(head)), skipped, self._decode(_plain(rest))
+        return self._decode(plain(head)), skipped, self._decode(plain(rest))
 
     def separate(self) -> None:
         """Mark the end of a task's text."""
         if self._tail and self._tail[-1]:
-            with contextlib.suppress(OSError):  # the disk is full
-                os.write(self._appender, b"\0")
-                if read_at(self._file, 1, self._position) == b"\0":  # else a server was first
-                    self._position, self._tail = self._position + 1, self._tail + b"\0"
+            self._append_as_read(b"\0")
+
+    def copy(self, text: str) -> None:
+        """Add text that the engine has already, so that it outlasts a crash."""
+        self._append_as_read(text.encode("utf-8", "backslashreplace"))
+        self._free()
+
+    def _append_as_read(self, data: bytes) -> None:
+        with contextlib.suppress(OSError):  # the disk is full
+            data = data[: os.write(self._appender, data)]
+            # A server that a task has started may have written first.
+            if read_at(self._file, len(data), self._position) == data:
+                self._position += len(data)
+                self._tail = (self._tail + data)[-_TAIL_BYTES:]
 
     def _free(self) -> None:
         """Give back the memory of old text. Truncating would lose what arrives meanwhile."""
@@ -96,25 +104,3 @@ class CapturedDescriptor:
         start, self._freed_position = self._freed_position, max(end, self._freed_position)
         if end > start:
             free_range(self._file, start, end)
-
-
-def _plain(data: bytes) -> bytes:
-    """Return text without our separators, and with the line ends that `print` has."""
-    return data.replace(b"\0", b"").replace(os.linesep.encode(), b"\n")
-
-
-def last_text(file: int) -> str:
-    """Return the end of the text that the last task of a dead engine has written to a file."""
-    start = max(os.fstat(file).st_size - STREAM_LENGTH_MAX, 0)
-    data = read_at(file, STREAM_LENGTH_MAX, start)
-    return _plain(data.rpartition(b"\0")[2]).decode("utf-8", "backslashreplace")
-
-
-def quote(texts: Sequence[str]) -> str:
-    """Return the last lines of stdout and stderr, for an error; "" if there are none."""
-    parts = []
-    for name, text in zip(("stdout", "stderr"), texts, strict=False):
-        lines = [line.rstrip() for line in text.rstrip()[-QUOTED_LENGTH_MAX:].splitlines()]
-        if last := list(filter(None, lines))[-QUOTED_LINES_COUNT:]:
-            parts.append("\n    ".join([f"The last lines on {name}:", *last]))
-    return "\n".join(parts)

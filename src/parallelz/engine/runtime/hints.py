@@ -8,10 +8,10 @@ import subprocess
 import sys
 
 from parallelz.engine.isolation import inheriting
-from parallelz.engine.runtime.descriptors import quote
 from parallelz.engine.runtime.output import output
 from parallelz.errors import RemoteError
 from parallelz.serialize.namespace.injected import current_injected_globals
+from parallelz.system.output.last_words import quote
 
 is_replacement = False
 """Whether this engine was started to replace another."""

@@ -20,7 +20,7 @@ import msgspec
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.runtime.cell_output import CellOutput
-from parallelz.engine.runtime.descriptors import CapturedDescriptor, quote
+from parallelz.engine.runtime.descriptors import CapturedDescriptor
 from parallelz.engine.runtime.user_frames import is_below_task
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import view_of
@@ -30,6 +30,7 @@ from parallelz.protocol.safe_strings import sendable_text, text_of
 from parallelz.serialize import payload
 from parallelz.serialize.reducers.shared import warners
 from parallelz.system.output import log_relay
+from parallelz.system.output.last_words import quote
 from parallelz.system.output.streams import unbuffer_c_stdout
 from parallelz.system.output.terminal_lines import ChangingLines
 
@@ -88,6 +89,8 @@ class TaskStream(io.TextIOBase):
     ----------
     descriptor
         Has the text of programs and C libraries for this stream. None: that is not captured.
+    copies_prints
+        Whether the descriptor's file also gets what tasks print, because it outlasts a crash.
     """
 
     def __init__(
@@ -99,6 +102,7 @@ class TaskStream(io.TextIOBase):
         self._lock = lock
         self._on_news = on_news
         self.descriptor: CapturedDescriptor | None = None
+        self.copies_prints = False
         self._begin()
 
     def _begin(self) -> None:
@@ -146,7 +150,10 @@ class TaskStream(io.TextIOBase):
             self.write_idle(text)
             return len(text)
         with self._lock:
-            if not self._new or self._new[-1][-1] == "\n":
+            if self.copies_prints and self.descriptor is not None:
+                self.read_descriptor()  # otherwise the copy would be read, too
+                self.descriptor.copy(text)
+            elif not self._new or self._new[-1][-1] == "\n":
                 self.read_descriptor()  # what a program has written before this line
             self._add(text)
         return len(text)
@@ -349,7 +356,7 @@ class TaskOutput:
             sys.stdout, sys.stderr = self.stdout, self.stderr
 
     @contextlib.contextmanager
-    def capturing(self, files: Sequence[int]) -> Iterator[None]:
+    def capturing(self, files: Sequence[int], *, copies_prints: bool = False) -> Iterator[None]:
         """Capture the descriptors 1 and 2 in these two files; without files, do nothing."""
         if not files:
             yield
@@ -359,6 +366,7 @@ class TaskOutput:
         descriptors = CapturedDescriptor(1, files[0]), CapturedDescriptor(2, files[1])
         for stream, descriptor in zip(streams, descriptors, strict=True):
             stream.descriptor, stream.write_idle = descriptor, descriptor.log.write
+            stream.copies_prints = copies_prints
         for handler in logging.getLogger("parallelz.engine").handlers:
             if isinstance(handler, logging.StreamHandler) and handler.stream is sys.__stderr__:
                 handler.setStream(descriptors[1].log)

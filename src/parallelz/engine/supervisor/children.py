@@ -44,6 +44,7 @@ from parallelz.system.backoff import Backoff
 from parallelz.system.files.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
 from parallelz.system.machine.cores import CORES_VARIABLE, thread_variables, usable_core_count
 from parallelz.system.memory.limits import offer_to_oom_killer
+from parallelz.system.output.last_words import last_text, quote
 from parallelz.system.output.streams import redirect
 from parallelz.system.processes import children, descendants, forks
 from parallelz.system.processes.commands import module_command
@@ -55,7 +56,7 @@ from parallelz.system.processes.process_signals import SIGCHLD, SIGKILL, send_si
 from parallelz.system.python.joblib_hook import backend_of_engines, register_with_joblib
 from parallelz.system.signals.signal_names import name_of
 from parallelz.transport.endpoint import endpoint_for
-from parallelz.transport.sockets import new_session_id
+from parallelz.transport.sockets import mpi_world, new_session_id
 from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
@@ -176,14 +177,14 @@ class Child(msgspec.Struct, eq=False):
 
     def last_words(self, log_dir: Path | None) -> str:
         """Copy what it last wrote to its descriptors to its log; return a quotation of that."""
-        texts = [descriptors.last_text(file) for file in self.files]
+        texts = [last_text(file) for file in self.files]
         with contextlib.suppress(OSError):  # the disk is full
             if log_dir is None:
                 sys.stderr.writelines(texts)
             elif any(texts):
                 with log_path(log_dir, str(self.pid)).open("a", encoding="utf-8") as log:
                     log.writelines(texts)
-        return descriptors.quote(texts)
+        return quote(texts)
 
     def close(self) -> None:
         """Close its files."""
@@ -364,10 +365,10 @@ def run_engine(
         if not (plan.options.startup_file or plan.options.startup_code):
             # No library has started threads by then, and more engines may have joined.
             engine.before_first_task.append(share_cores)
-        if plan.captures and not output_files and (started or path):
-            # Without a supervisor, only files on disk keep the last words of a crash.
-            output_files = descriptors.new_files(None if started else path)
-        with output.capturing(output_files):
+        if plan.captures and not output_files and (started or mpi_world.output_prefix):
+            output_files = descriptors.new_files(mpi_world.output_prefix)
+        # Programs for MPI print why they call MPI_Abort, which ends the engine at once.
+        with output.capturing(output_files, copies_prints=bool(mpi_world.output_prefix)):
             return engine.run()
     except StartupFailed:
         return EXIT_STARTUP
