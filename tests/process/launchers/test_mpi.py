@@ -166,6 +166,8 @@ def test_a_cell_ends_after_a_failed_rank_and_its_advice_works(
         with pytest.raises(CompositeError) as raised:
             shell.run_cell_magic("px", "--no-stream", cell)
         assert "the mesh is bad" in str(raised.value)
+        rc.cancel(grace=0.1)
+        assert rc.wait(timeout=TIMEOUT_S)
 
 
 def test_the_last_words_of_a_rank_are_in_its_error_and_outlast_restarts(tmp_path: Path) -> None:
