@@ -153,10 +153,23 @@ def record_sweep(target: Path) -> None:
         shutil.copy(HERE / name, work)
     (work / "computed.txt").symlink_to(os.devnull)  # or the results would depend on that file
     python(work, "release_sweep.py")
-    keep(target / "sweep", work / "sweep.json")
-    for file in work.glob("cache/**/*"):
+    keep_cache(target / "sweep", work / "sweep.json")
+
+
+def record_upgrade(target: Path) -> None:
+    """Record a cache folder of functions that use parallelz, or changes to a module."""
+    work = WORK / "upgrade"
+    work.mkdir()
+    shutil.copy(HERE / "release_upgrade.py", work)
+    python(work, "release_upgrade.py")
+    keep_cache(target / "upgrade", work / "upgrade.json")
+
+
+def keep_cache(target: Path, results: Path) -> None:
+    keep(target, results)
+    for file in results.parent.glob("cache/**/*"):
         if file.is_file():
-            keep(target / "sweep" / file.parent.relative_to(work), file)
+            keep(target / file.parent.relative_to(results.parent), file)
 
 
 def record_saved(target: Path) -> None:
@@ -192,6 +205,8 @@ def main(commit: str) -> None:
         record_postgresql(target)
         if "parallelz.Cache" in (target / "surface.txt").read_text():
             record_sweep(target)
+        if (WORK / "src/parallelz/serialize/module_state").exists():
+            record_upgrade(target)
         if "delete_saved" in (target / "surface.txt").read_text():
             record_saved(target)
         (target / "about.json").write_text(json.dumps({"python": sys.version_info[:2]}) + "\n")
