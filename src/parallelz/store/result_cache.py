@@ -62,6 +62,7 @@ AUXILIARY = b"\0aux"
 """The end of the keys of records that do not count as results."""
 
 _ABOUT = "about.json"
+_KEYS_VERSION = "keys_version"  # in that file, since 0.7.0
 _LIMIT = "limit"
 _SMALL_BYTES = 256  # smaller results are read with the index
 _LENGTH_BITS = 9  # for the length of such a result
@@ -159,7 +160,7 @@ class Cache:
             os.utime(shelf.path)  # it is in use
         return shelf
 
-    def other_states(self, name: str, digest: bytes) -> Iterator[Mapping[str, str]]:
+    def other_states(self, name: str, digest: bytes) -> Iterator[Mapping[str, bytes]]:
         """Yield the parts of the other cached functions with this name, the latest first."""
         found = []
         for path in self._root.glob(f"{_slug(name)}-*"):
@@ -234,6 +235,15 @@ class Shelf:
     def written_s(self) -> float:
         """When the last record was added, as a Unix time."""
         return max((each.st_mtime for each in _statuses_in(self.path).values()), default=0.0)
+
+    @property
+    def is_of_earlier_release(self) -> bool:
+        """Whether a release before 0.7.0 has begun it."""
+        try:
+            with open_own(self.path / _ABOUT) as file:
+                return _KEYS_VERSION not in json.load(file)
+        except (OSError, ValueError, TypeError):
+            return False
 
     # -- reading ---------------------------------------------------------------------------
 
@@ -327,7 +337,8 @@ class Shelf:
             raise PermissionError(f"other users can write to {self.path}")
         path = self.path / f"{secrets.token_hex(8)}.log"
         if not _about(self.path)[1]:
-            about = {"function": name, "parts": {k: each.hex() for k, each in parts.items()}}
+            digests = {label: digest.hex() for label, digest in parts.items()}
+            about = {"function": name, "parts": digests, _KEYS_VERSION: 2}
             _write_whole(self.path / _ABOUT, json.dumps(about, indent=1))
         return path
 
@@ -403,12 +414,13 @@ def _slug(name: str) -> str:
     return re.sub(r"\W", "", name, flags=re.ASCII)[:60]
 
 
-def _about(shelf: Path) -> tuple[str, Mapping[str, str]]:
+def _about(shelf: Path) -> tuple[str, Mapping[str, bytes]]:
     """Return the name of a shelf's function, and its parts; none if they are damaged."""
     try:
         with open_own(shelf / _ABOUT) as file:
             about = json.load(file)
-        return str(about["function"]), dict(about["parts"])
+        parts = {label: bytes.fromhex(text) for label, text in dict(about["parts"]).items()}
+        return str(about["function"]), parts
     except (OSError, ValueError, KeyError, TypeError):
         return shelf.name.rpartition("-")[0], {}
 

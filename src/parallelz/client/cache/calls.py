@@ -44,6 +44,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
+from parallelz.pitfalls.linter import some_rows_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.fingerprints.agreement import report_in
@@ -51,11 +52,18 @@ from parallelz.serialize.fingerprints.calls import (
     DIGEST_START,
     CallKeys,
     Context,
+    add_digests,
     digest_of_parts,
 )
-from parallelz.serialize.fingerprints.changed_modules import add_digests, digests_of
+from parallelz.serialize.fingerprints.changed_modules import ChangeDigests
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.functions import Fingerprint
+from parallelz.serialize.fingerprints.surplus import (
+    CHANGE_TO,
+    INITIALIZER,
+    may_be_same,
+    surplus_in,
+)
 from parallelz.serialize.functions.definitions import observed
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
@@ -73,7 +81,13 @@ GROUP_MAX = 1024
 """Items that are submitted together. Their results are stored while the next are pickled."""
 
 COMPARED_MAX = 50  # earlier states of a function, of which the most similar explains a miss
+EARLIER_COUNT_MAX = 3  # shelves of 0.6.0 to search; each has its own keys, which take time
 NAMED_MAX = 4  # changes in one message
+
+EARLIER_ITEMS_TEXT = (
+    "up to 0.6.0, the keys of items such as these had the version of parallelz, so any that it"
+    " has stored run once more. Later upgrades will keep them"
+)
 
 
 CacheChoice = bool | str | os.PathLike[str] | Cache
@@ -134,39 +148,68 @@ class CachedCalls:
 
     def _read_function(self) -> None:
         """Compute the function's digest. None of the user's code may run until it is fixed."""
-        connection, name = self._connection, self._name
+        cache, name = self._cache, self._name
         with _refusal_for(name):
-            around = EngineSurroundings(connection, self._targets, self._cache.digests_folder)
-            versions = EngineVersions(around.versions())
+            around = EngineSurroundings(self._connection, self._targets, cache.digests_folder)
+            keys_with = functools.partial(self._keys_with, around, around.versions())
             self._are_versions_assumed = around.are_versions_assumed
-            origins = [origin for each in self._steps for origin in each.origins()]
-            more = _parts_of_initializers(connection, origins, versions, self._of_map.mode)
-            if self._streams is not None:
-                more["the seed"] = digest_of([repr(self._streams.seed).encode()])
-            states: dict[str, bytes] = {}
-            if changes := self._of_map.changes:
-                parts, states = digests_of(changes.for_cache(), changes.is_read)
-                more |= parts
-            check = functools.partial(_check_engines, connection.engine_names)
-            notice = ReadingNotice(name)
-            make = functools.partial(
-                CallKeys, self._function, check, more, cwd=around.cwd, versions=versions
-            )
-            with collection_paused():
-                self._keys, _ = pickling(None, lambda: make(at_module=notice.at_module))
-            add_digests(self._keys.code_states, states)
-            if self._keys.reads_environment and _sets_environment(origins):
-                self._keys.reads_environment = False  # the initializer is in the key
-            self._entries = Entries(self._cache, name, self._keys, self._warn, around)
+            self._keys = keys_with({})
+            self._entries = Entries(cache, name, self._keys, self._warn, around)
             self._shelf = self._entries.shelf
+            self._earlier: list[tuple[CallKeys, Entries]] = []
+            for surplus in itertools.islice(self._surplus_of_shelves(), EARLIER_COUNT_MAX):
+                keys = keys_with(surplus)
+                if keys.digest != self._keys.digest and cache.shelf(name, keys.digest):
+                    self._earlier.append((keys, Entries(cache, name, keys, self._warn, around)))
             self._former: FormerEntries | None = None
-            if self._cache.has_shelves(name, other_than=DIGEST_START):
+            if cache.has_shelves(name, other_than=DIGEST_START):
                 with contextlib.suppress(CannotCache):  # then that release has refused it
-                    keys, _ = pickling(None, lambda: make(is_former=True))
-                    if shelf := self._cache.shelf(name, keys.digest):
+                    keys = keys_with({}, is_former=True)
+                    if shelf := cache.shelf(name, keys.digest):
                         self._former = FormerEntries(shelf, keys, self._entries)
-        is_known = bool(self._shelf or self._former)
-        self._reasons = _MissReasons(self._cache, name, self._keys, is_known=is_known)
+        is_known = bool(self._shelf or self._earlier or self._former)
+        self._reasons = _MissReasons(cache, name, self._keys, is_known=is_known)
+
+    def _keys_with(
+        self,
+        around: EngineSurroundings,
+        engine_versions: Mapping[str, str],
+        surplus: Mapping[str, bytes],
+        *,
+        is_former: bool = False,
+    ) -> CallKeys:
+        """Return the keys of the function; with `surplus` parts, those that 0.6.0 has used."""
+        connection, of_map = self._connection, self._of_map
+        versions = EngineVersions(engine_versions, surplus)
+        origins = [origin for each in self._steps for origin in each.origins()]
+        more = _parts_of_initializers(connection, origins, versions, of_map.mode)
+        if self._streams is not None:
+            more["the seed"] = digest_of([repr(self._streams.seed).encode()])
+        changes = _digests_of_changes(of_map, surplus)
+        make = functools.partial(
+            CallKeys,
+            self._function,
+            functools.partial(_check_engines, connection.engine_names),
+            more,
+            parts_for=changes.parts_for,
+            cwd=around.cwd,
+            versions=versions,
+            is_former=is_former,
+            at_module=ReadingNotice(self._name).at_module,
+        )
+        with collection_paused():
+            keys, _ = pickling(None, make)
+        add_digests(keys.code_states, changes.states)
+        if keys.reads_environment and _sets_environment(origins):
+            keys.reads_environment = False  # the initializer is in the key
+        return keys
+
+    def _surplus_of_shelves(self) -> Iterator[Mapping[str, bytes]]:
+        """Yield the surplus parts of each shelf that may have this function's results."""
+        keys, changes = self._keys, self._of_map.changes
+        if keys.versions.has_met_parallelz or (changes and changes.for_cache()):
+            stored = self._cache.other_states(self._name, keys.digest)
+            yield from (surplus_in(each) for each in stored if may_be_same(each, keys.parts))
 
     def _fix(self) -> Fixed:
         """Return the function as it is now, for engines that observe its tasks."""
@@ -189,7 +232,11 @@ class CachedCalls:
         """Read and send only once what the items share. They must not change any more."""
         if are_in_memory(sequences):
             self._sequences = sequences
-            self._keys.read_once(repeated_in(sequences, COUNT_MIN))
+            self._read_once(repeated_in(sequences, COUNT_MIN))
+
+    def _read_once(self, values: Mapping[int, object]) -> None:
+        for keys in (self._keys, *(each for each, _ in self._earlier)):
+            keys.read_once(values)
 
     def _call_for(self, miss: _Miss) -> Call:
         """Return the call to submit, after `_fix`."""
@@ -228,7 +275,7 @@ class CachedCalls:
         places = self._places(calls)
         self._sequences = self._sent = ()  # the result refers to this object
         self._of_map = self._of_single_call()
-        self._keys.read_once({})
+        self._read_once({})
         self._report()
         return CachedMapResult(self._connection, places, self._name, self._keeper, **options)
 
@@ -250,6 +297,8 @@ class CachedCalls:
 
         def submit(call: Call) -> Submission:
             self._keys.look_again()
+            for keys, _ in self._earlier:
+                keys.look_again()
             if self._former is not None:
                 self._former.keys.look_again()
             return self._place(call)[0]
@@ -276,6 +325,8 @@ class CachedCalls:
         elif self._count and self._reasons.is_known:
             moved = " or at other positions" if self._streams is not None else ""
             cause = f"the function is unchanged, but all items are new{moved}"
+            if self._keys.versions.has_met_parallelz and self._shelf.is_of_earlier_release:
+                cause = EARLIER_ITEMS_TEXT
             write_news(f"{text}: {cause}\n")
         self._found_count = self._count = 0
 
@@ -340,12 +391,24 @@ class CachedCalls:
                     found[place] = found[place] or former.find(
                         key, keys[place][1], self._use.outputs
                     )
-        if self._mode.copies is False:
-            # Tasks may break their promise, so only such maps find what they have computed.
-            keys = [(digest_of([key, b"copy=False"]), context) for key, context in keys]
-            pairs = zip(found, self._entries.find(keys), strict=True)
-            found = [own or each if isinstance(each, str) else each for each, own in pairs]
+        keys, found = self._with_shared_data(self._entries, keys, found)
+        for earlier, entries in self._earlier:
+            their_keys = [*map(earlier.key_of, calls)]  # of all, because it counts equal calls
+            theirs = self._with_shared_data(entries, their_keys, entries.find(their_keys))[1]
+            found = _merged(found, theirs)
+            if self._entries.compared_for_program is None:
+                self._entries.compared_for_program = entries.compared_for_program
         return keys, found
+
+    def _with_shared_data(
+        self, entries: Entries, keys: list[tuple[bytes, Context]], found: list[Stored | str]
+    ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
+        """With ``copy=False``, return other keys, and add the results that they have."""
+        if self._mode.copies is not False:
+            return keys, found
+        # Tasks may break their promise, so only such maps find what they have computed.
+        keys = [(digest_of([key, b"copy=False"]), context) for key, context in keys]
+        return keys, _merged(found, entries.find(keys))
 
     def _submit_missing(self, missing: Sequence[_Miss]) -> list[TaskRef]:
         places: list[TaskRef] = []
@@ -387,6 +450,20 @@ class CachedCalls:
             self._use.warn_once(not_kept_text(self._name, cause))
 
 
+def _merged(first: list[Stored | str], second: list[Stored | str]) -> list[Stored | str]:
+    """Return each call's result from either list, or else a change that has outdated it."""
+    pairs = zip(first, second, strict=True)
+    return [other or each if isinstance(each, str) else each for each, other in pairs]
+
+
+def _digests_of_changes(of_map: MapFunction, surplus: Mapping[str, bytes]) -> ChangeDigests:
+    if of_map.changes is None:
+        return ChangeDigests((), bool, None, surplus)
+    sequences: Any = of_map.sequences
+    rows = some_rows_of(sequences) if are_in_memory(sequences) else None
+    return ChangeDigests(of_map.changes.for_cache(), of_map.changes.is_read, rows, surplus)
+
+
 class _Miss(NamedTuple):
     """A call whose result is not in the cache."""
 
@@ -410,13 +487,13 @@ class _MissReasons:
         """How the function differs from its most similar state in the cache, if it does."""
         if self.is_known:
             return ""
-        now = {label: digest.hex() for label, digest in self._parts.items()}
+        now = self._parts
         earlier = self._cache.other_states(self._name, self._digest)
         states = [*itertools.islice(earlier, COMPARED_MAX)]
         if "<lambda>" in self._name:  # all lambdas have this name, so their code must agree
             code = next((k for k in now if k.startswith("the code of") and "<lambda>" in k), "")
             states = [each for each in states if each.get(code) == now.get(code)]
-        changes = [_differences(each, now) for each in states]
+        changes = [_differences(_without_surplus(each, now), now) for each in states]
         named = min(changes, key=len, default=[])
         more = f", and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
         return ", ".join(named[:NAMED_MAX]) + more
@@ -430,7 +507,18 @@ class _MissReasons:
         return text + (" at this index" if "the seed" in self._parts else "")
 
 
-def _differences(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
+def _without_surplus(
+    before: Mapping[str, bytes], now: Mapping[str, bytes]
+) -> Mapping[str, bytes]:
+    """Drop the parts that only 0.6.0 has counted, unless nothing else explains a miss."""
+    gone = surplus_in(before).keys() - now.keys()
+    rest = {label: digest for label, digest in before.items() if label not in gone}
+    if rest != now:
+        return rest
+    return rest | {label: before[label] for label in gone if label.startswith(CHANGE_TO)}
+
+
+def _differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
     return [
         *(f"{k} has changed" for k, digest in now.items() if before.get(k, digest) != digest),
         *(f"{k} is new" for k in now if k not in before),
@@ -527,5 +615,5 @@ def _parts_of_initializers(
         definition = connection.definitions.plain(function, mode)
         if sent != state_of_step(definition, dump_waiting(call)):
             digest += sent  # engines have run it in a state that this program no longer has
-        parts[f"initializer {number} ({name_of(function)})"] = digest
+        parts[f"{INITIALIZER}{number} ({name_of(function)})"] = digest
     return parts

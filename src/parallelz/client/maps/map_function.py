@@ -42,7 +42,7 @@ class MapFunction:
         *,
         is_cached: bool = False,
     ) -> None:
-        self.connection, self.mode = connection, mode
+        self.connection, self.mode, self.sequences = connection, mode, sequences
         self.changes: ModuleChanges | None = None
         if mode.module_changes and user_modules.current().sources:
             from parallelz.client.wire.outgoing import module_changes  # slow to import

@@ -93,6 +93,8 @@ class CallKeys:
         Called with the fingerprint of the function, and of all code in the arguments.
     more_parts
         Other things that all results depend on; see `Fingerprint.parts`.
+    parts_for
+        Returns further parts, given the fingerprint of the function.
     cwd, versions
         Those of the engines. By default, those of this program.
     is_former
@@ -119,6 +121,7 @@ class CallKeys:
         check: Callable[[Fingerprint], None],
         more_parts: Mapping[str, bytes],
         *,
+        parts_for: Callable[[Fingerprint], Mapping[str, bytes]] = lambda _: {},
         cwd: str = "",
         versions: EngineVersions | None = None,
         is_former: bool = False,
@@ -129,7 +132,7 @@ class CallKeys:
         self._function = found = self._fingerprint(function)
         check(found)
         self.versions = versions or EngineVersions({})
-        self.parts = {**self.versions.parts_of(found), **more_parts}
+        self.parts = {**self.versions.parts_of(found), **more_parts, **parts_for(found)}
         if not is_former and not found.words.isdisjoint(["getcwd", "cwd"]):
             self.parts["the working directory"] = digest_of(
                 [os.fsencode(cwd or working_directory())]
@@ -346,6 +349,12 @@ class CallKeys:
 def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
     """Return one digest for all parts of a fingerprint."""
     return digest_of([plain_bytes(sorted(parts.items()))])
+
+
+def add_digests(digests: dict[str, bytes], more: Mapping[str, bytes]) -> None:
+    """Make the digest of each label cover a further one."""
+    for label, digest in more.items():
+        digests[label] = digest_of([digests.get(label, b""), digest])
 
 
 def _may_unpickle(found: Fingerprint) -> bool:

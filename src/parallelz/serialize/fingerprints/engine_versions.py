@@ -3,25 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.environment import differs_from_ours
-from parallelz.serialize.fingerprints.functions import Fingerprint
+from parallelz.serialize.fingerprints.functions import VERSION_OF, Fingerprint
+from parallelz.serialize.fingerprints.surplus import ENGINES_VERSION_OF, versions_in
 
 
 class EngineVersions:
-    """The versions that the engines of one cached call should have, by distribution."""
+    """The versions that the engines of one cached call should have, by distribution.
 
-    def __init__(self, expected: Mapping[str, str]) -> None:
+    Parameters
+    ----------
+    surplus
+        To rebuild keys of 0.6.0: the parts that keys no longer have; see `surplus`.
+
+    Attributes
+    ----------
+    has_met_parallelz
+        Whether a key so far had the version of parallelz in 0.6.0.
+    """
+
+    def __init__(
+        self, expected: Mapping[str, str], surplus: Mapping[str, bytes] = MappingProxyType({})
+    ) -> None:
         self.expected = expected
+        self.has_met_parallelz = False
+        self._of_parallelz = versions_in(surplus, VERSION_OF, ENGINES_VERSION_OF)
         self._used: set[str] = set()
 
     def parts_of(self, found: Fingerprint) -> dict[str, bytes]:
         """Return the parts of a fingerprint, with one more for each package that differs."""
         self._used |= found.packages
-        return found.parts | {
-            f"the engines' version of {name}": digest_of([self.expected[name].encode()])
+        self.has_met_parallelz |= found.uses_parallelz
+        parts = self._of_parallelz | found.parts if found.uses_parallelz else found.parts
+        return parts | {
+            ENGINES_VERSION_OF + name: digest_of([self.expected[name].encode()])
             for name in sorted(found.packages & self.expected.keys())
             if differs_from_ours(name, self.expected[name])
         }

@@ -74,6 +74,15 @@ _QUOTED_ATTRIBUTE = re.compile(r"\.([^\W\d]\w*)")
 _WITH_CONSTANT = frozenset(dis.opname[each] for each in dis.hasconst)
 _ENVIRONMENT_LABEL = "the environment variable "
 _HEAP_TYPE = 1 << 9  # the flag of classes that were not written in C
+VERSION_OF = "the version of "
+
+_MODULES_IN_KEYS = {
+    "map": "parallelz.pool.one_call",
+    "imap": "parallelz.pool.lazy_call",
+    "using": "parallelz.pool.blocks",
+    "finished_results": "parallelz.pool.finished",
+}
+"""Where our functions were when keys first named them. A move must not change any key."""
 
 
 @functools.lru_cache(maxsize=4096)
@@ -205,6 +214,11 @@ class Fingerprint:
         return [each for each in found.values() if user_modules.is_own(each.get("__name__"))]
 
     @property
+    def uses_parallelz(self) -> bool:
+        """Whether it has code of ours, whose version was in keys up to 0.6.0."""
+        return "parallelz" in self.modules
+
+    @property
     def quoted(self) -> QuotedNames:
         """The rules by which its strings name variables."""
         return QuotedNames(self.words, self.modules | self.packages)
@@ -238,6 +252,8 @@ class Fingerprint:
             self._imported.add(code.__qualname__)
             if isinstance(code, type) and module.split(".")[0] not in sys.stdlib_module_names:
                 self._library_classes[id(code)] = code
+            if module.startswith("parallelz."):
+                module = _MODULES_IN_KEYS.get(code.__qualname__, module)
             return f"{module}.{code.__qualname__}"
         prefix = "" if module in MAIN_HOMES else f"{module}."
         label = self.labels[id(code)] = self._numbered(prefix + code.__qualname__)
@@ -532,11 +548,17 @@ class Fingerprint:
             if source is not None:
                 waiting += self._add_source(each, source)
             elif "." not in each:
-                self.packages.update(distributions_behind(each))
-                for package, version in (versions_behind(each) or {}).items():
-                    self.parts[f"the version of {package}"] = _digest(version)
+                self._add_package(each)
             elif (file := _compiled_file(each)) is not None:
                 self.parts[f"the module {each}"] = state_of_file(file)
+
+    def _add_package(self, name: str) -> None:
+        """Add the versions of an installed package and of all that it requires."""
+        if name == "parallelz":  # its releases promise the same results
+            return
+        self.packages.update(distributions_behind(name))
+        for package, version in (versions_behind(name) or {}).items():
+            self.parts[VERSION_OF + package] = _digest(version)
 
     def _add_source(self, name: str, source: Source) -> Iterable[str]:
         """Add the code of an own module; return the modules that it may import."""
