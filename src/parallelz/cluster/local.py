@@ -40,7 +40,7 @@ from parallelz.launch.launcher import (
     controller_launcher,
     engine_launcher,
 )
-from parallelz.launch.local.engines import LocalWatcher
+from parallelz.launch.local.engines import LocalEngines, LocalWatcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.system.calls import fill_standard_streams
@@ -196,6 +196,7 @@ class LocalControl:
     def add_client(self, client: Client) -> None:
         """Remember a new client, and tell it when its engines or its controller are lost."""
         client.connection.why_no_engines = self._engine_sets.why_no_engines
+        client.connection.starts_only_local_engines = self._starts_only_local_engines
         client.connection.definitions.versions.expects_others = self._expects_other_environment
         if self._controller is not None:
             connection = weakref.ref(client.connection)
@@ -368,6 +369,10 @@ class LocalControl:
             )
 
     # -- inside --------------------------------------------------------------------------------
+
+    def _starts_only_local_engines(self) -> bool:
+        kinds = {*map(type, self.engine_sets().values())}
+        return kinds | {engine_launcher(self.config.cluster.engines)} == {LocalEngines}
 
     def _expects_other_environment(self) -> bool | None:
         """Return None if engines may come, or were started, from another program."""

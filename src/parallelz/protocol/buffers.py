@@ -314,19 +314,22 @@ def for_many_readers(buffers: Sequence[Buffer]) -> tuple[Buffer, ...]:
     """Return equal buffers of which `own_views_of` need not copy every byte, if possible."""
     if not HAS_MEMORY_FILES or not buffers or _holder_of(buffers[0]) is not None:
         return tuple(buffers)
-    placed: list[SharedRef] = []
+    placed: list[Buffer] = []
     try:
         holder = MappedFile(new_memory_file("parallelz"))
         if not may_keep_another(holder.fd):
             return tuple(buffers)
         with open(holder.fd, "wb", closefd=False) as file:
             for buffer in buffers:
+                if isinstance(buffer, SharedBuffer):
+                    placed.append(buffer)
+                    continue
                 start = file.seek(-file.tell() % mmap.PAGESIZE, os.SEEK_CUR)
                 file.write(view_of(buffer))
-                placed.append(SharedRef("", 0, 0, start, size_of(buffer)))
+                placed.append(SharedBuffer(SharedRef("", 0, 0, start, size_of(buffer)), holder))
     except OSError:  # no more files can be opened, or there is not enough memory
         return tuple(buffers)
-    return tuple(SharedBuffer(ref, holder) for ref in placed)
+    return tuple(placed)
 
 
 def _holder_of(buffer: Buffer) -> MemoryHolder | None:

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function
 from parallelz.options.map_mode import MapMode
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.modules import user_modules
+from parallelz.serialize.reducers.mapped_arrays import by_file
+from parallelz.settings import PAYLOAD_BYTES_MAX
+from parallelz.transport.sockets import host_id
 
 if TYPE_CHECKING:
     from parallelz.client.wire.outgoing.module_changes import ModuleChanges
@@ -54,7 +60,21 @@ class MapFunction:
 
     def definition_of(self, function: Function) -> Definition:
         """Return the definition of `sent`, or of a function that stands for it."""
-        return self.connection.definitions.of(function, self.mode, self.changes)
+        with self.sharing_files():
+            return self.connection.definitions.of(function, self.mode, self.changes)
+
+    def sharing_files(self) -> AbstractContextManager[None]:
+        """Let workers on this computer map the files of the arrays that the block pickles."""
+        if self.mode.copies is None or not self._are_engines_local:
+            return nullcontext()
+        # The history of the user's cluster keeps smaller arguments, and needs their content.
+        return by_file(INLINE_BYTES_MAX if self.mode.fresh_workers else PAYLOAD_BYTES_MAX)
+
+    @cached_property
+    def _are_engines_local(self) -> bool:
+        engines = [*self.connection.ledger.engines.values()]
+        hosts = {each.peer.host_id for each in engines}
+        return hosts <= {host_id()} and self.connection.starts_only_local_engines()
 
     def fixed(self, function: Function) -> Fixed:
         """Return the same as `Connection.fixed` does, for several calls."""

@@ -16,7 +16,6 @@ from types import FunctionType
 from typing import Any
 
 from parallelz.client.maps.map_function import MapFunction
-from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import pickling
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.definitions import Fixed
@@ -35,16 +34,19 @@ from parallelz.serialize.functions.definitions import define, with_rows
 from parallelz.serialize.functions.whole_script import call_with_script
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.lazy_input.passive import are_in_memory
+from parallelz.serialize.map_data import repeats
 from parallelz.serialize.map_data.copy_time import CopyTime
 from parallelz.serialize.map_data.copying import Row, is_plain
+from parallelz.serialize.map_data.records import LENGTH_MAX, fields_of
 from parallelz.serialize.map_data.rows import RowSource
 from parallelz.serialize.map_data.shared_values import (
     COUNT_MIN,
     SharedPickles,
     SharedValue,
-    fields_of,
     objects_in,
     repeated_in,
+    repeated_in_records,
+    shared_numbers_in,
     with_placeholders,
 )
 from parallelz.serialize.mutable_members import Members, overlap
@@ -53,6 +55,7 @@ from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name, copied_generators
 from parallelz.structures.chunks import chunked
 from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.transport.sockets import host_id
 
 SAMPLE_COUNT = 4
 SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for all items
@@ -69,21 +72,44 @@ def passed(
 ) -> tuple[Any, tuple[Any, ...]]:
     """Return the function and the sequences to submit for a map."""
     columns = sequences if are_in_memory(sequences) and known_count(sequences) else ()
-    with collection_paused():
+    with collection_paused(), of_map.sharing_files():
         plan = _Plan(of_map, function, columns)
         (function, sent), _ = pickling(None, plan.passed)
+        if columns and plan.sends_rows:
+            pickling(None, tell_of_repeats, of_map, function, sent or columns)
     return function, (*(sent or sequences),)
 
 
-def timing_copies(
-    connection: Connection, sequences: Sequence[Any], submit: Callable[..., Submission]
-) -> Callable[..., Submission]:
-    """Return `submit` with a notice, for a lazy map whose pickling holds up its workers."""
-    copy_time = CopyTime(BUSY_SHARE)
+def tell_of_repeats(of_map: MapFunction, function: Fixed, columns: Sequence[Any]) -> None:
+    """Tell the user if the copies of data that the items share may fill the memory."""
+    definitions, count = of_map.connection.definitions, known_count(columns)
+    rows = [*islice(zip(*columns, strict=False), repeats.sample_count(count))]
+    with comparing(definitions.comparison()):
+        (first := Survey()).code_in(rows[0])
+        if first.size.nbytes * count <= repeats.BYTES_MAX:
+            return
+        if CallPickler(definitions, function, ()).shares(rows[0]):  # it sends the data once
+            return
+        nbytes = repeats.repeated_bytes(rows)
+    if text := repeats.notice_of(nbytes, count, copies=bool(of_map.mode.copies)):
+        of_map.connection.copies_notice.write(text)
 
-    def timed(*calls: Call) -> Submission:
+
+def watching_copies(
+    of_map: MapFunction, sequences: Sequence[Any], submit: Callable[..., Submission]
+) -> Callable[..., Submission]:
+    """Return ``submit(function, *calls)`` for a lazy map, with notices of costly copies."""
+    connection, copy_time = of_map.connection, CopyTime(BUSY_SHARE)
+    is_first = True
+
+    def timed(function: Fixed, *calls: Call) -> Submission:
+        nonlocal is_first
         since_s = time.perf_counter()
-        submission = submit(*calls)
+        with of_map.sharing_files():
+            if is_first and not _has_stand_ins(sequences):
+                pickling(None, tell_of_repeats, of_map, function, sequences)
+            is_first = False
+            submission = submit(function, *calls)
         share = copy_time.add(since_s)
         if share and (connection.definitions.heritage or repeated_in(sequences, COUNT_MIN)):
             connection.copies_notice.show(share)
@@ -93,7 +119,13 @@ def timing_copies(
 
 
 class _Plan:
-    """The way for one map. Without `columns`, only its function is concerned."""
+    """The way for one map. Without `columns`, only its function is concerned.
+
+    Attributes
+    ----------
+    sends_rows
+        Whether each call has its row, and reading one waits for no task. Known after `passed`.
+    """
 
     def __init__(
         self,
@@ -109,6 +141,7 @@ class _Plan:
         self._source = RowSource("" if copies else secrets.token_hex(8), copies=copies)
         heritage = self._definitions.heritage
         self._heritage = heritage if heritage and heritage.mode.fresh_workers else None
+        self.sends_rows = False
 
     def passed(self) -> Passed:
         if self._heritage and not self._copies:
@@ -117,8 +150,9 @@ class _Plan:
             self._copies and self._read(self._sample).size.nbytes < SMALL_BYTES_MAX
         ):
             return self._as_they_are()
-        if self._has_stand_ins():
+        if _has_stand_ins(self._columns):
             return self._as_they_are()
+        self.sends_rows = True
         shared, records = self._shared(), dict[int, object]()
         rows = (
             with_placeholders(self._rows(), shared.placeholders, records)
@@ -132,7 +166,9 @@ class _Plan:
             or self._overlaps_function(rows or self._rows())
         ):
             return self._carried()
-        if is_entangled:
+        if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
+            shared, rows = deeper
+        elif is_entangled:
             if shared.nbytes > VALUE_BYTES_MAX:  # `CallPickler` sends large arguments once
                 return self._as_they_are()
             shared, rows = SharedPickles(), []
@@ -152,16 +188,25 @@ class _Plan:
         source = self._source._replace(
             columns=[Inherited(self._heritage, each) for each in self._columns],
             shared_ids=[*shared.placeholders] if shared else (),
+            depth=shared.depth if shared else 0,
         )
         self._check_unsent()
+        self.sends_rows = False
         return self._with_source(source, shared), [self._numbers]
 
     def _carried(self) -> Passed:
         """Send all items with the function, so that one copy has all their references."""
         survey = self._read(self._columns)
-        if not survey.is_complete or survey.size.nbytes > DEFINITIONS_BYTES_MAX:
+        if not survey.is_complete:
             return self._as_they_are()  # then an error names its item
+        size, worker_count = survey.size, len(self._connection.ledger.engines)
+        if size.nbytes > DEFINITIONS_BYTES_MAX:  # each host holds them, and each worker loads
+            held_bytes = size.buffer_bytes * len(self._hosts)
+            held_bytes += (size.nbytes - size.buffer_bytes) * worker_count
+            if held_bytes > self._read(self._sample[0]).size.nbytes * len(self._numbers):
+                return self._as_they_are()
         self._check_unsent()
+        self.sends_rows = False
         self._fixed = self._fix(partial(call_with_script, [*self._columns], self._function))
         return self._with_source(self._source._replace(is_carried=True)), [self._numbers]
 
@@ -173,7 +218,8 @@ class _Plan:
             call = (PLAIN, (*shared.values,), dict[str, object]())
             self._definitions.versions.note_arguments(definition.name, call)
             self._connection.linter.check_unsent(definition.name, [call], 2, self._function)
-        return self._fixed._replace(definition=with_rows(definition, source, pickles))
+        definition = with_rows(definition, source, pickles, self._definitions.values.of_frames)
+        return self._fixed._replace(definition=definition)
 
     @cached_property
     def _fixed(self) -> Fixed:
@@ -217,37 +263,73 @@ class _Plan:
             survey.code_in(data)
         return survey
 
-    def _has_stand_ins(self) -> bool:
-        """Return whether items only get their values in a call, as the results of tasks do."""
-        arguments = objects_in(self._columns)
-        kinds = {*map(type, arguments)}
-        if not kinds <= SIMPLE_TYPES:
-            kinds.update(map(type, chain.from_iterable(map(fields_of, arguments))))
-        return any(str(each.__module__).startswith("parallelz.") for each in kinds)
-
     def _may_inherit(self) -> bool:
         if self._heritage is None or all(type(each) is range for each in self._columns):
             return False
-        return all(map(self._heritage.has, self._columns)) and not self._has_stand_ins()
+        return all(map(self._heritage.has, self._columns)) and not _has_stand_ins(self._columns)
+
+    @cached_property
+    def _hosts(self) -> set[str]:
+        return {each.peer.host_id for each in [*self._connection.ledger.engines.values()]}
+
+    @property
+    def _count_min(self) -> int:
+        """A value that occurs so often is cheaper to send to every host than with its items."""
+        return max(len(self._hosts) + 1, COUNT_MIN)
 
     def _shared(self) -> SharedPickles:
-        """Pickle the values that are cheaper to send to every host than with their items."""
-        hosts = {each.peer.host_id for each in [*self._connection.ledger.engines.values()]}
-        values: Iterable[Any] = repeated_in(
-            self._columns, max(len(hosts) + 1, COUNT_MIN)
-        ).values()
-        if self._heritage and not self._fixed.ids:  # forks copy these without any pickle
-            values = [each for each in values if not _is_small_array(each)]
+        """Pickle the shared arguments, and the shared fields of tuples, lists and dicts."""
         shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
-        with comparing(self._definitions.comparison()):
-            for value in values:
-                if shared.nbytes > DEFINITIONS_BYTES_MAX:
-                    break
-                try:
-                    self._connection.linter.checking(shared.add, value, bytes_min)
-                except SerializationError:  # it comes again, with the number of its item
-                    return SharedPickles()
+        is_remote = bool(self._hosts - {host_id()})
+        for value in repeated_in(self._columns, self._count_min).values():
+            # `CallPickler` sends further large ones once, and only to the hosts that need them.
+            if (shared.nbytes if is_remote else shared.overlap_bytes) > DEFINITIONS_BYTES_MAX:
+                break
+            if not self._add(shared, value, bytes_min):
+                return SharedPickles()
         return shared
+
+    def _shared_in_records(
+        self, near: SharedPickles, *, is_entangled: bool
+    ) -> tuple[SharedPickles, list[Row]] | None:
+        """Return these and deeper values, as in attributes, and the rows that refer to them.
+
+        Return None if there are no deeper ones, or if sharing them would separate objects. The
+        `near` ones may be entangled only because they also lie deeper.
+        """
+        rest = self._read(with_placeholders(self._sample, near.placeholders, {}))
+        if rest.size.nbytes < SMALL_BYTES_MAX:
+            return None
+        shared, known = SharedPickles(), {*repeated_in(self._columns, self._count_min)}
+        for depth, found in enumerate(repeated_in_records(self._columns, self._count_min)):
+            for key, value in found.items():
+                if key not in known and not _is_stand_in(type(value)):
+                    known.add(key)
+                    if not self._add(shared, value, SMALL_BYTES_MAX):
+                        return None
+                    # Each node of a graph would bring all others.
+                    if shared.repeated_count > LENGTH_MAX * len(self._numbers):
+                        return None
+                if key in shared.placeholders or key in near.placeholders:
+                    shared.depth = depth
+        if not (shared.values or (is_entangled and shared.depth)):
+            return None
+        if not all(self._add(shared, each, 0) for each in near.values):
+            return None
+        records: Members = {}
+        rows = with_placeholders(self._rows(), shared.placeholders, records, shared.depth)
+        return None if self._is_entangled(shared, rows, records) else (shared, rows)
+
+    def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:
+        """Pickle a shared value if that pays; return False if it cannot be pickled."""
+        if self._heritage and not self._fixed.ids and _is_small_array(value):
+            return True  # forks copy these without any pickle
+        with comparing(self._definitions.comparison()):
+            try:
+                self._connection.linter.checking(shared.add, value, bytes_min)
+            except SerializationError:  # it comes again, with the number of its item
+                return False
+        return True
 
     def _share_deeper_parts(self, shared: SharedPickles) -> bool:
         """Return whether rows share so much, as in attributes, that engines should get all."""
@@ -263,7 +345,8 @@ class _Plan:
     def _forks_should_copy(self, shared: SharedPickles, rows: Iterable[Row]) -> bool:
         """Return whether forks should copy their rows, which is slower for small ones."""
         copied_generators.clear()
-        rest = self._read(with_placeholders(self._sample, shared.placeholders, {}))
+        sample = with_placeholders(self._sample, shared.placeholders, {}, shared.depth)
+        rest = self._read(sample)
         if not rest.is_complete or copied_generators:  # sending them gives the messages
             return False
         if self._fixed.ids and rest.size.buffer_bytes < rest.size.nbytes / 2:
@@ -283,7 +366,7 @@ class _Plan:
         together_bytes = self._fixed.definition.payload.nbytes + shared.nbytes
         if keeps(together_bytes) or not keeps(max(shared.sizes)):
             return False
-        numbers = chain.from_iterable(map(_shared_numbers_in, rows))
+        numbers = chain.from_iterable(map(shared_numbers_in, rows))
         return sum(shared.sizes[number] for number in numbers) <= RECORD_BYTES_MAX
 
     # -- references that must stay ---------------------------------------------------------
@@ -315,6 +398,19 @@ class _Plan:
         return self._overlaps_function([(*shared.values,)])
 
 
+def _has_stand_ins(columns: Sequence[Any]) -> bool:
+    """Return whether items only get their values in a call, as the results of tasks do."""
+    arguments = objects_in(columns)
+    kinds = {*map(type, arguments)}
+    if not kinds <= SIMPLE_TYPES:
+        kinds.update(map(type, chain.from_iterable(map(fields_of, arguments))))
+    return any(map(_is_stand_in, kinds))
+
+
+def _is_stand_in(kind: type) -> bool:
+    return str(kind.__module__).startswith("parallelz.")
+
+
 def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
     is_array = type(value) is array_type()
     return is_array and is_plain(value) and value.nbytes <= VALUE_BYTES_MAX
@@ -335,9 +431,4 @@ def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
         for number, members in enumerate(shared.members)
         if any(counts[key] > 1 and by_name(each) is None for key, each in members.items())
     }
-    return any(len(overlapping & _shared_numbers_in(row)) > 1 for row in rows)
-
-
-def _shared_numbers_in(row: Row) -> set[int]:
-    values = chain(row, *map(fields_of, row))
-    return {each.number for each in values if type(each) is SharedValue}
+    return any(len(overlapping & shared_numbers_in(row)) > 1 for row in rows)

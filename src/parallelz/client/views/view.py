@@ -516,23 +516,24 @@ class View(ABC):
             sequences = read_strictly(sequences)
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
-        view._check_pitfalls(f, sequences, size)
-        how = MapOptions(
-            ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
-        )
-        if save_as is not None or view._cache is not None:
-            warn_of_downloads(sequences)
-            sequences = tuple(columns_as_read(sequences))
-        if save_as is not None:
-            return view._map_saved(save_as, f, kind, sequences, how)
-        if view._cache is not None:
-            return view._cached_calls(f, kind).map(function, sequences, **how)
-        sequences = as_arguments(sequences)
-        if view._mode.copies is not None:
-            from parallelz.client.maps.passing import passed
+        with function.sharing_files():
+            view._check_pitfalls(f, sequences, size)
+            how = MapOptions(
+                ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
+            )
+            if save_as is not None or view._cache is not None:
+                warn_of_downloads(sequences)
+                sequences = tuple(columns_as_read(sequences))
+            if save_as is not None:
+                return view._map_saved(save_as, f, kind, sequences, how)
+            if view._cache is not None:
+                return view._cached_calls(f, kind).map(function, sequences, **how)
+            sequences = as_arguments(sequences)
+            if view._mode.copies is not None:
+                from parallelz.client.maps.passing import passed
 
-            f, sequences = passed(function, f, sequences)
-        return view._map(f, kind, sequences, size, how)
+                f, sequences = passed(function, f, sequences)
+            return view._map(f, kind, sequences, size, how)
 
     def _check_map(
         self,
@@ -795,7 +796,7 @@ class View(ABC):
             See `map_sync`.
         """
         from parallelz.client.maps.imap import Feed, LazyMapIterator, limit_of, submitter_of
-        from parallelz.client.maps.passing import passed, timing_copies
+        from parallelz.client.maps.passing import passed, watching_copies
 
         refuse("imap", others)
         self._check_map("imap", f, sequences, bound, strict, label, seed)
@@ -815,10 +816,12 @@ class View(ABC):
         sent = f
         if view._mode.copies is False:  # otherwise each item is captured when it is read
             sent, sequences = passed(function, f, sequences)
-        submit = submitter_of(function.fixed, sent, view._submitter())
+        submit = view._submitter()
+        if view._mode.copies:
+            submit = watching_copies(function, sequences, submit)
         feed = Feed(
             self._connection.ledger,
-            timing_copies(self._connection, sequences, submit) if view._mode.copies else submit,
+            submitter_of(function.fixed, sent, submit),
             sequences,
             chunksize,
             view._streams,

@@ -171,6 +171,8 @@ class Connection:
         What a call does at that limit: wait, or raise `QueueFull`.
     history_start
         Number of the first task that the user has not purged.
+    starts_only_local_engines
+        Returns whether the cluster is known to start all of its engines on this computer.
     why_no_engines
         Returns how the engines ended that this process started, if none of them is left;
         otherwise "". `Cluster` sets it.
@@ -200,6 +202,7 @@ class Connection:
         self.when_full: WhenFull = "block"
         self.history_start = 0
         self.why_no_engines: Callable[[], str] = lambda: ""
+        self.starts_only_local_engines: Callable[[], bool] = lambda: False
         self.at_close: list[Callable[[], object]] = []
         self.close_actors: Callable[[], None] = lambda: None
         self.why_stuck = ""

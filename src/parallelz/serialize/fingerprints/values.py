@@ -13,6 +13,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import marshal
+import math
 import os
 import pickle
 import re
@@ -33,6 +34,7 @@ from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
 from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.mapped_arrays import by_file
 from parallelz.serialize.reducers.native import NATIVE_REDUCERS
 from parallelz.serialize.reducers.paths import reduce_path
 from parallelz.serialize.reducers.sentinels import SENTINELS
@@ -296,7 +298,7 @@ class ValueHasher:
             return [kind, meaning]
         is_corrected = not self._is_former and is_unsteady(kind)
         reduce = None if is_corrected else self._reducers.get(kind)
-        made: Any = value.__reduce_ex__(5) if reduce is None else reduce(value)
+        made: Any = value.__reduce_ex__(5) if reduce is None else _by_content(reduce, value)
         if made[0] is attach_array:
             made = made[1][-1]  # its copy
         if isinstance(made, str):
@@ -313,6 +315,11 @@ class ValueHasher:
             [*part] if place in (3, 4) and part is not None else part
             for place, part in enumerate(made)
         ]
+
+
+def _by_content(reduce: Callable[[Any], object], value: object) -> object:
+    with by_file(math.inf):  # a key covers what is in a mapped file
+        return reduce(value)
 
 
 class StepHasher(ValueHasher):

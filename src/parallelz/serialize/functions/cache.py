@@ -27,15 +27,18 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.captured import data_carried_by, globals_read_by, members_of
 from parallelz.serialize.by_value.contents import are_same
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.by_value.snapshot import Snapshot, Summary
 from parallelz.serialize.by_value.walk import has_own_parts, own_parts, walk
 from parallelz.serialize.functions.definitions import (
     Copyable,
+    DefinePart,
     Definition,
     GraphPart,
     Part,
     copyable,
     define,
+    frames_apart,
     named_definition,
     parts_of,
     with_modules,
@@ -122,8 +125,14 @@ class DefinitionCache:
         key, ids = self._latest_ids
         return ids if key == _key_of(function) else members_of(function).keys()
 
-    def definition_of(self, function: Callable[..., object] | Reference) -> Definition:
+    def definition_of(
+        self,
+        function: Callable[..., object] | Reference,
+        define_frames: DefinePart | None = None,
+    ) -> Definition:
         """Return the definition of a callable or a `Reference` in its current state.
+
+        With `define_frames`, the frames of a large pickle become parts.
 
         Raises
         ------
@@ -137,14 +146,14 @@ class DefinitionCache:
         if isinstance(function, Reference):
             return self._pickled(function, Splitter(self.variables))[0]
         if not isinstance(function, FunctionType):
-            return self._of_object(function)
+            return self._of_object(function, define_frames)
         if is_importable(function):
             name_there = portable_name(function) or (function.__module__, function.__qualname__)
             definition = self.with_modules(named_definition(*name_there))
             self._keep(id(function), _Kept(definition, _by_name(function)))
             return definition
         self._forget(id(function.__code__))
-        kept = self._watched(function, _by_value(function))
+        kept = self._watched(function, _by_value(function), define_frames)
         if kept.is_reusable:
             self._keep(id(function.__code__), kept)
         return kept.definition
@@ -154,11 +163,13 @@ class DefinitionCache:
         if (kept := self._kept_for(function)) is not None:
             kept.is_valid = False
 
-    def _of_object(self, function: Callable[..., object]) -> Definition:
+    def _of_object(
+        self, function: Callable[..., object], define_frames: DefinePart | None
+    ) -> Definition:
         """Return the definition of anything else that can be called, such as a method."""
         self._objects.pop(_key_of(function), None)
         # This keeps the object alive, so that its id is not reused.
-        kept = self._watched(function, partial(is_, function))
+        kept = self._watched(function, partial(is_, function), define_frames)
         if kept.is_reusable:
             self._objects.put(_key_of(function), kept)
             while len(self._objects) > 1 and (
@@ -171,6 +182,7 @@ class DefinitionCache:
         self,
         function: Callable[..., object],
         is_for: Callable[[FunctionType], bool],
+        define_frames: DefinePart | None,
     ) -> _Kept:
         """Return a new definition, with what shows later whether it is still valid."""
         splitter, wrapped = Splitter(self.variables), None
@@ -182,7 +194,9 @@ class DefinitionCache:
             user_modules.want(snapshot.imports)
             if type(function) is not FunctionType and snapshot.is_complete and not large:
                 wrapped = copyable(function)
-            definition, variables = self._pickled(function, splitter, wrapped, large)
+            definition, variables = self._pickled(
+                function, splitter, wrapped, large, define_frames
+            )
         kept = _Kept(definition, is_for, snapshot, variables)
         self._latest_ids = (
             (None, set())
@@ -197,6 +211,7 @@ class DefinitionCache:
         splitter: Splitter,
         wrapped: Copyable | None = None,
         large: Sequence[Summary] = (),
+        define_frames: DefinePart | None = None,
     ) -> tuple[Definition, SentTogether]:
         """Return a new definition, and the variables that are in it."""
         name = printable(name_of(function))
@@ -205,7 +220,12 @@ class DefinitionCache:
             pickled, graphs = splitter.dump(
                 wrapped or function, carried, self._place, known=large
             )
-            definition = self.with_modules(define(name, pickled, parts_of(graphs)))
+            if define_frames is not None and pickled.nbytes > VALUE_BYTES_MAX:
+                frames, parts = frames_apart(pickled, define_frames)
+                definition = define(name, payload.dump(frames), [*parts_of(graphs), *parts])
+            else:
+                definition = define(name, pickled, parts_of(graphs))
+            definition = self.with_modules(definition, pickled)
             versioned = (
                 each for each in graphs if each.version not in ("", COPY) and not each.part
             )
@@ -222,9 +242,12 @@ class DefinitionCache:
             return None
         return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
 
-    def with_modules(self, definition: Definition) -> Definition:
-        """Return a definition that includes the user's modules that it may need."""
-        own, pickled = self._follow_modules(), definition.payload
+    def with_modules(self, definition: Definition, whole: Payload | None = None) -> Definition:
+        """Return a definition that includes the user's modules that it may need.
+
+        `whole` is its pickle, if that lies in its parts.
+        """
+        own, pickled = self._follow_modules(), whole or definition.payload
         modules = own.needed_by(pickled.data or bytes(view_of(pickled.buffers[0])))
         if modules is NO_MODULES:
             return definition

@@ -6,7 +6,8 @@ their definitions in a `cache`, and both ends of a connection know which ones th
 
 A large global value is a *part*: a separate definition that is sent before the functions that
 read it. So it is sent once, even if several functions read it or their code changes. A large
-argument of several tasks is a part, too (`large_values`).
+argument of several tasks is a part, too (`large_values`). So are the frames of a map's function
+that carries large data (`frames`).
 
 An engine unpickles a definition when its first task runs, in the thread that runs it. If a call
 may modify what the function carries, such as the object of a method, each task gets a fresh
@@ -47,6 +48,7 @@ from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, l
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.functions.frames import groups_of
 from parallelz.serialize.functions.initializers import WithSteps, nested
 from parallelz.serialize.functions.object_graph import Graph
 from parallelz.serialize.map_data.copy_time import CopyTime
@@ -63,11 +65,15 @@ from parallelz.serialize.namespace.injected import (
 from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.serialize.reducers.mapped_arrays import MAPPED_MARK
 from parallelz.serialize.references import Reference
-from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.memory.gc_pause import collect_before_load, collection_paused
 from parallelz.system.signals.signal_errors import has_dumped
 
 _BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
+
+FRAMES = "frames"
+"""The name of a part that only has frames of another pickle."""
 
 
 class Definition(msgspec.Struct, frozen=True, gc=False):
@@ -77,6 +83,10 @@ class Definition(msgspec.Struct, frozen=True, gc=False):
     name: str
     payload: Payload
     parts: tuple[Definition, ...] = ()  # large values that it reads
+
+
+DefinePart = Callable[[Payload], Definition]
+"""Returns the part for a group of frames."""
 
 
 class Named(NamedTuple):
@@ -109,6 +119,20 @@ class GraphPart(NamedTuple):
 
     def __reduce__(self) -> tuple[object, ...]:
         return (_loader, (self.digest, self.is_copy))
+
+
+class Frames(NamedTuple):
+    """Is unpickled as a payload whose frames are in these parts, and stay in shared memory."""
+
+    data: bytes
+    digests: Sequence[Digest]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (_with_frames, (self.data, self.digests))
+
+
+def _with_frames(data: bytes, digests: Sequence[Digest]) -> Payload:
+    return Payload(data, [frame for each in digests for frame in _find_part(each).frames()])
 
 
 def parts_of(graphs: Iterable[Graph]) -> list[Definition]:
@@ -161,6 +185,19 @@ def define(name: str, pickled: Payload, parts: Iterable[Definition] = ()) -> Def
     return Definition(digest, name, pickled, tuple(different.values()))
 
 
+def define_frames(frames: Payload) -> Definition:
+    """Return the part for a group of frames."""
+    return define(FRAMES, frames)
+
+
+def frames_apart(
+    pickled: Payload, define_part: DefinePart = define_frames
+) -> tuple[Frames, list[Definition]]:
+    """Return what stands for a large payload in another pickle, and the parts that it needs."""
+    parts = [define_part(Payload(b"", each)) for each in groups_of(pickled)]
+    return Frames(pickled.data, [each.digest for each in parts]), parts
+
+
 def with_arguments(definition: Definition, arguments: Sequence[Definition]) -> Definition:
     """Return the definition of the same function, with these large arguments as parts."""
     parts = {part.digest: part for part in (*definition.parts, *arguments)}
@@ -195,12 +232,17 @@ def with_program_seeds(definition: Definition, modules: Sequence[str]) -> Defini
     return _wrapped(definition, partial(_WithProgramSeeds, modules), definition.parts)
 
 
-def with_rows(definition: Definition, source: RowSource, shared: Payload | None) -> Definition:
+def with_rows(
+    definition: Definition,
+    source: RowSource,
+    shared: Payload | None,
+    define_part: DefinePart = define_frames,
+) -> Definition:
     """Return the definition of the same function, with what its calls refer to."""
     parts = definition.parts
     if shared is not None and shared.nbytes > VALUE_BYTES_MAX:
-        part = define("data", shared)
-        source, parts = source._replace(shared=part.digest), (*parts, part)
+        frames, more = frames_apart(shared, define_part)
+        source, parts = source._replace(shared=frames), (*parts, *more)
     elif shared is not None:  # for `resubmit`: the history keeps no function with parts
         source = source._replace(shared=nested(shared))
     return _wrapped(definition, partial(_WithRows, source), parts)
@@ -294,6 +336,12 @@ class _WithClasses(NamedTuple):
 _with_one_copy: weakref.WeakSet[DefinedFunction] = weakref.WeakSet()
 """The functions of maps with ``copy=False``. Each new one frees the copies of the others."""
 
+_with_mappings: weakref.WeakSet[DefinedFunction] = weakref.WeakSet()
+"""The functions that have mapped frames or files. Each new one frees those of the same name.
+
+Their definitions are small, so an engine keeps hundreds of them.
+"""
+
 
 class Setups(Protocol):
     """The engine's `SetupStack`."""
@@ -311,7 +359,7 @@ class DefinedFunction:
     Attributes
     ----------
     has_parts
-        Whether it has parts: large values for the function or its calls, apart from `rows`.
+        Whether it has parts: large values for the function or its calls, apart from `Frames`.
     expected
         What the client expects, if it caches the results. Known after `resolve`.
     program_seeds
@@ -335,7 +383,7 @@ class DefinedFunction:
         self.name = name
         self._injected_globals = injected_globals
         self._parts = _parts if parts is None else parts  # None: it is inside another one
-        self.has_parts = bool(self._parts)
+        self.has_parts = any(each.name != FRAMES for each in self._parts.values())
         self.expected = b""
         self.program_seeds: Sequence[str] = ()
         self.mode = DEFAULT_MODE
@@ -370,6 +418,12 @@ class DefinedFunction:
             self._pickled, self._is_for_many = Payload(data, frames), True
         own = own_views_of(frames, are_ours=False)
         return payload.load(data, own, are_ours=True)
+
+    def frames(self) -> Sequence[Buffer]:
+        """Return the frames of a part that is named `FRAMES`."""
+        assert self._pickled is not None
+        self._pickled = _copied_on_write(self._pickled)
+        return self._pickled.buffers
 
     def load_call(self, data: bytes, buffers: Sequence[Buffer]) -> object:
         """Unpickle the arguments of a call."""
@@ -459,21 +513,9 @@ class DefinedFunction:
         self, pickled: Payload, setups: Setups | None = None, *, is_function: bool = False
     ) -> None:
         with self._loading(self._globals):
-            # A definition that may be unpickled again must not modify its buffers.
-            loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
-            while (inner := self._unwrap(loaded)) is not None:
-                self._pickled = pickled = _still_shared(inner, pickled)
-                if setups is not None and setups.carried is not self._steps:
-                    setups.use(self._steps)
-                loaded = payload.load(*pickled)
-            if type(loaded) is _WithModules:
-                self._modules = cast("Modules", loaded.modules)
-                importable.use(self._modules)
-                inner = Payload(loaded.data, loaded.buffers)
-                self._inner = pickled = _still_shared(inner, pickled)
-                self._modules.functions.add(self)
-                self._apply_patch(setups)
-                loaded = payload.load(*self._inner)
+            loaded, pickled = self._load_wrapped(pickled, setups, is_function=is_function)
+        if is_function:
+            self._free_earlier_mappings(pickled)
         wrapped = loaded if type(loaded) is Copyable else None
         if wrapped is not None:
             loaded, wrapped.function = wrapped.function, None
@@ -488,6 +530,38 @@ class DefinedFunction:
         self._loaded, self._pickled = loaded, None
         if is_function and _is_small(pickled):
             self._inner = pickled
+
+    def _load_wrapped(
+        self, pickled: Payload, setups: Setups | None, *, is_function: bool
+    ) -> tuple[Any, Payload]:
+        """Return what lies inside all wrappers, and its pickle."""
+        # A definition that may be unpickled again must not modify its buffers.
+        loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
+        while (inner := self._unwrap(loaded)) is not None:
+            self._pickled = pickled = _still_shared(inner, pickled)
+            if setups is not None and setups.carried is not self._steps:
+                setups.use(self._steps)
+            loaded = payload.load(*pickled)
+        if type(loaded) is _WithModules:
+            self._modules = cast("Modules", loaded.modules)
+            importable.use(self._modules)
+            inner = Payload(loaded.data, loaded.buffers)
+            self._inner = pickled = _still_shared(inner, pickled)
+            self._modules.functions.add(self)
+            self._apply_patch(setups)
+            loaded = payload.load(*self._inner)
+        if is_function and type(loaded) is Payload:  # from `Frames`
+            self._inner = pickled = loaded
+            loaded = payload.load(*pickled)
+        return loaded, pickled
+
+    def _free_earlier_mappings(self, pickled: Payload) -> None:
+        has_frames = any(each.name == FRAMES for each in self._parts.values())
+        has_file = _is_small(pickled) and MAPPED_MARK in bytes(_block_of(pickled))
+        if (has_frames or has_file) and self not in _with_mappings:
+            for earlier in [each for each in _with_mappings if each.name == self.name]:
+                earlier.clear()
+            _with_mappings.add(self)
 
     def _prepare_copies(
         self, loaded: object, pickled: Payload, wrapped: Copyable | None
@@ -529,13 +603,10 @@ class DefinedFunction:
     def _take_rows(self, source: RowSource) -> None:
         if source.copies is None:  # 0.6.0 has stored it
             source = source._replace(copies=not source.map_id)
-        if isinstance(source.shared, tuple):
+        if source.shared is not None:
             self.rows = Rows(source, Payload(*source.shared))
-        elif source.shared:
-            self.rows = Rows(source, _find_part(source.shared)._pickled)
         elif source.columns or source.is_carried:
             self.rows = Rows(source, None)
-        self.has_parts = any(each != source.shared for each in self._parts)
         self.copies = bool(source.copies)
         if not self.copies:
             for earlier in [*_with_one_copy]:
@@ -545,6 +616,7 @@ class DefinedFunction:
     def _load_again(self, pickled: Payload) -> None:
         """Unpickle the function as it was sent. Global values stay, unless it carries some."""
         self._loaded = None  # frees its memory first
+        collect_before_load(_block_of(pickled).nbytes)
         if self._copyable:
             self.inject()  # a `__setstate__` needs its class and globals as they were sent
         with self._loading(None), collection_paused():
@@ -609,8 +681,12 @@ def _writes(function: object) -> bool:
 
 def _is_small(pickled: Payload) -> bool:
     """Whether unpickling costs little; the memory of large arrays does not count."""
-    block = pickled.data or view_of(pickled.buffers[0])
-    return memoryview(block).nbytes <= VALUE_BYTES_MAX
+    return _block_of(pickled).nbytes <= VALUE_BYTES_MAX
+
+
+def _block_of(pickled: Payload) -> memoryview:
+    """Return the pickle of a payload, with its small buffers."""
+    return view_of(pickled.data or pickled.buffers[0])
 
 
 class FunctionTable:

@@ -11,12 +11,15 @@ from collections.abc import Callable
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
-from parallelz.serialize.functions.definitions import Definition, define
+from parallelz.protocol.buffers import view_of
+from parallelz.serialize.functions.definitions import FRAMES, Definition, define
 from parallelz.serialize.payload import Payload
 from parallelz.structures.lru import LRU
 
 REMEMBERED_COUNT_MAX = 64
 """The number of values whose last sent state is remembered."""
+
+SAMPLE_LENGTH = 256
 
 ARGUMENT = "argument"
 
@@ -39,6 +42,13 @@ class LargeValues:
         """Return the definition of a global value in its current state."""
         key = ("data", id(value))
         return self._unchanged(key, pickled) or self._new(key, pickled)
+
+    def of_frames(self, frames: Payload) -> Definition:
+        """Return the part for a group of frames, which no object identifies, but a sample."""
+        first = view_of(frames.buffers[0]).cast("B")
+        step = first.nbytes // SAMPLE_LENGTH | 1  # odd, so that it meets each byte of numbers
+        key = (FRAMES, hash((frames.nbytes, bytes(first[::step]))))
+        return self._unchanged(key, frames) or self._new(key, frames)
 
     def of_argument(self, value: object, pickled: Payload) -> Definition:
         """Return the definition of an argument in its current state."""

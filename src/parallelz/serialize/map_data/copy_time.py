@@ -46,12 +46,14 @@ class CopiesNotice:
         self._is_shown = False
 
     def show(self, share: float) -> None:
-        """Write a line, which is no warning, so that ``-W error`` does not end the map."""
-        if self._is_shown:
-            return
-        self._is_shown = True
-        write_safely(
-            "stderr",
+        """Tell how much of a map's time the copies take."""
+        self.write(
             f"This map spends {100 * share:.0f} % of its time on copying its data for each"
-            " task. If the tasks only read that data, pass copy=False.\n",
+            " task. If the tasks only read that data, pass copy=False.\n"
         )
+
+    def write(self, line: str) -> None:
+        """Write a line, which is no warning, so that ``-W error`` does not end the map."""
+        if not self._is_shown:
+            self._is_shown = True
+            write_safely("stderr", line)

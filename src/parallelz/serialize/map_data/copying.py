@@ -8,10 +8,11 @@ from itertools import chain
 from typing import Any, cast
 
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.pickler import DataPickler, loaded_with
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, loaded_with
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.dataframes import copy_of_table, is_plain_table
+from parallelz.serialize.reducers.mapped_arrays import by_file, mapped_again
 from parallelz.serialize.reducers.shared import is_handle, shared_owner
 from parallelz.serialize.reducers.table import imported_class, serializers
 from parallelz.serialize.reducers.tensors import is_shared_tensor
@@ -34,7 +35,10 @@ def is_plain(value: Any) -> bool:  # noqa: ANN401 - any object
 def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
     """Return a copy of a plain value, several times as quickly as pickle."""
     is_array = type(value) is array_type()
-    return value.copy("A") if is_array else copy_of_table(value)
+    if not is_array:
+        return copy_of_table(value)
+    mapped = mapped_again(value) if value.nbytes > VALUE_BYTES_MAX else None
+    return value.copy("A") if mapped is None else mapped
 
 
 def copied(rows: list[Row]) -> list[Row]:
@@ -45,7 +49,9 @@ def copied(rows: list[Row]) -> list[Row]:
         return [(*[copies.get(id(each), each) for each in row],) for row in rows]
     file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
     pickler = _WithinProcess(file, buffers.append, leaves_clients=False)
-    if not has_dumped(pickler, rows):  # `dump` tries dill, or says which part is at fault
+    with by_file(VALUE_BYTES_MAX):
+        is_dumped = has_dumped(pickler, rows)
+    if not is_dumped:  # `dump` tries dill, or says which part is at fault
         calls = (cast("Any", payload.load(*payload.dump((PLAIN, row, {})))) for row in rows)
         return [writable_arguments(call[1]) for call in calls]
     own = [memoryview(bytearray(each.raw())) for each in buffers]

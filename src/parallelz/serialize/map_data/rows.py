@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import cached_property
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
-from parallelz.ids import Digest
 from parallelz.serialize.map_data.copying import Row, copied
+from parallelz.serialize.map_data.records import Holder
 from parallelz.serialize.map_data.shared_values import (
     SharedLoader,
     SharedValue,
@@ -15,7 +15,7 @@ from parallelz.serialize.map_data.shared_values import (
     with_placeholders,
 )
 from parallelz.serialize.payload import CHUNK, SEEDED, Payload
-from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.memory.gc_pause import collect_before_load, collection_paused
 
 
 class RowSource(NamedTuple):
@@ -30,23 +30,26 @@ class RowSource(NamedTuple):
     is_carried
         The same, but the function is a `partial` whose first argument has the sequences.
     shared
-        The pickles of the shared values; if they are large, the digest of their part.
+        The pickles of the shared values. A client has `Frames` for large ones.
     shared_ids
         The ids of these values in `columns`.
     copies
         As in `MapMode`.
+    depth
+        How many records lie around the values with these ids; see `with_placeholders`.
     """
 
     map_id: str = ""
     columns: Sequence[Any] = ()
     is_carried: bool = False
-    shared: tuple[bytes, Sequence[memoryview]] | Digest | None = None
+    shared: tuple[bytes, Sequence[Any]] | None = None
     shared_ids: Sequence[int] = ()
     copies: bool | None = None
+    depth: int = 0
 
 
 class Rows:
-    """The rows of one map; `shared` is the payload that `source` has or names."""
+    """The rows of one map; `shared` is the payload that `source` has."""
 
     def __init__(self, source: RowSource, shared: Payload | None) -> None:
         self.copies = source.copies
@@ -81,23 +84,36 @@ class Rows:
             rows = [(*[each[number] for each in self._columns],) for (number,) in rows]
             if not self.copies:
                 return rows
+        if self.copies and self._shared is not None:
+            collect_before_load(self._loader.object_bytes)
         with collection_paused():
             if self._placeholders:
-                rows = with_placeholders(rows, self._placeholders, {})
+                rows = with_placeholders(rows, self._placeholders, {}, self._source.depth)
             if self._columns:
                 rows = copied(rows)
             return self._with_shared(rows) if self._shared else rows
 
     def _with_shared(self, rows: list[Row]) -> list[Row]:
         load = self._loader.copy if self.copies else self._loader.original
-        loaded: dict[int, object] = {}
-
-        def value_of(value: object) -> object:
-            if type(value) is not SharedValue:
-                return value
-            if value.number not in loaded:
-                loaded[value.number] = load(value.number)
-            return loaded[value.number]
-
+        value_of = partial(_value_of, load, {}, {})
         records: dict[int, object] = {}
         return [replaced(row, value_of, records) for row in rows]
+
+
+def _value_of(
+    load: Callable[[int], object],
+    loaded: dict[int, object],
+    rebuilt: dict[int, object],
+    value: object,
+) -> object:
+    """Return what a placeholder or holder stands for, and any other value as it is."""
+    if type(value) is SharedValue:
+        if value.number not in loaded:
+            loaded[value.number] = load(value.number)
+        return loaded[value.number]
+    if type(value) is Holder:
+        if id(value) not in rebuilt:
+            fields = [_value_of(load, loaded, rebuilt, each) for each in value.fields]
+            rebuilt[id(value)] = value.rebuilt(fields)
+        return rebuilt[id(value)]
+    return value

@@ -8,16 +8,23 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain
+from itertools import chain, islice
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
-from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, view_of
+from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, size_of, view_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.map_data.copying import Row, is_plain, plain_copy
+from parallelz.serialize.map_data.records import (
+    LENGTH_MAX,
+    Holder,
+    RecordReader,
+    fields_of,
+    is_container,
+)
 from parallelz.serialize.mutable_members import (
     Members,
     by_id,
@@ -25,13 +32,13 @@ from parallelz.serialize.mutable_members import (
     members_in,
     of_classes,
 )
-from parallelz.serialize.payload import PLAIN, Payload
+from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Payload
 
 COUNT_MIN = 3
 """How often a shared value occurs. In ``zip(frames, frames[1:])``, everything occurs twice."""
 
-LENGTH_MAX = 64
-"""A longer container is data, and not a record whose fields other rows may share."""
+DEPTH_MAX = 4
+"""How many records may lie around a shared value."""
 
 
 @dataclass
@@ -52,25 +59,28 @@ def objects_in(columns: Iterable[Any]) -> list[object]:
     return [*chain.from_iterable(lists)]
 
 
-def fields_of(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
-    """Return what a short tuple, list or dictionary holds; nothing for any other object."""
-    if not _is_record(type(value)) or len(value) > LENGTH_MAX:
-        return ()
-    fields: Iterable[object] = value.values() if type(value) is dict else value
-    return fields
-
-
-def _is_record(kind: type) -> bool:
-    is_named = kind.__base__ is tuple and hasattr(kind, "_fields") and not kind.__dictoffset__
-    return is_named or kind in (tuple, list, dict)
-
-
 def repeated_in(columns: Iterable[object], count_min: int) -> Members:
     """Return the arguments, and the fields of other arguments, that occur at least so often."""
     arguments = objects_in(columns)
     found = _repeated(arguments, count_min)
-    records = (each for each in of_classes(arguments, _is_record) if id(each) not in found)
+    records = (each for each in of_classes(arguments, is_container) if id(each) not in found)
     return found | _repeated([*chain.from_iterable(map(fields_of, records))], count_min)
+
+
+def repeated_in_records(columns: Iterable[object], count_min: int) -> list[Members]:
+    """Return what occurs at least so often, for each depth in records of any kind."""
+    level, reader = objects_in(columns), RecordReader()
+    length_max = LENGTH_MAX * len(level)
+    found = [_repeated(level, count_min)]
+    while level and len(found) <= DEPTH_MAX:
+        others = of_classes(level, lambda kind: kind not in SIMPLE_TYPES)
+        holders = (reader.holder_of(each) for each in others if id(each) not in found[-1])
+        fields = chain.from_iterable(each.fields for each in holders if each)
+        level = [*islice(fields, length_max + 1)]
+        if len(level) > length_max:  # the items' own data
+            break
+        found.append(_repeated(level, count_min))
+    return found
 
 
 def _repeated(values: list[object], count_min: int) -> Members:
@@ -105,10 +115,41 @@ def replaced(row: Row, replace: Callable[[object], object], records: dict[int, o
 
 
 def with_placeholders(
-    rows: Iterable[Row], placeholders: Mapping[int, SharedValue], records: dict[int, object]
+    rows: Iterable[Row],
+    placeholders: Mapping[int, SharedValue],
+    records: dict[int, object],
+    depth: int = 0,
 ) -> list[Row]:
-    """Return rows in which the objects with these ids are replaced; see `replaced`."""
-    return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
+    """Return rows in which the objects with these ids are replaced; see `replaced`.
+
+    With a `depth`, they may lie in so many records of any kind, which become holders.
+    """
+    if not depth:
+        return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
+    reader = RecordReader()
+
+    def stand_in(value: object, depth: int) -> object:
+        if id(value) in placeholders:
+            return placeholders[id(value)]
+        if not depth or type(value) in SIMPLE_TYPES or not (holder := reader.holder_of(value)):
+            return value
+        old, holder.fields = holder.fields, [stand_in(k, depth - 1) for k in holder.fields]
+        if all(map(operator.is_, old, holder.fields)):
+            return value
+        return records.setdefault(id(value), holder)
+
+    return [(*[stand_in(each, depth) for each in row],) for row in rows]
+
+
+def shared_numbers_in(values: Iterable[Any]) -> set[int]:
+    """Return the numbers of the placeholders in a row."""
+    found: set[int] = set()
+    for value in values:
+        if type(value) is Holder:
+            found |= shared_numbers_in(value.fields)
+        else:
+            found.update(k.number for k in (value, *fields_of(value)) if type(k) is SharedValue)
+    return found
 
 
 class _Entry(NamedTuple):
@@ -130,6 +171,10 @@ class SharedPickles:
         Those of each value.
     classes
         The classes of the program that the pickles need.
+    depth
+        For `with_placeholders`.
+    overlap_bytes
+        The size of the pickles that repeat members of earlier ones.
     """
 
     def __init__(self) -> None:
@@ -138,7 +183,8 @@ class SharedPickles:
         self.members: list[Members] = []
         self.sizes: list[int] = []
         self.classes: Classes = {}
-        self.nbytes = 0
+        self.nbytes = self.overlap_bytes = self.depth = self._member_count = 0
+        self._member_ids: set[int] = set()
         self._index: list[_Entry] = []
         self._buffers: list[Buffer] = []
 
@@ -152,11 +198,20 @@ class SharedPickles:
             self.values.append(value)
             self.members.append(members_in(memo))
             self.sizes.append(pickled.nbytes)
+            if not self._member_ids.isdisjoint(self.members[-1]):
+                self.overlap_bytes += pickled.nbytes
+            self._member_ids.update(self.members[-1])
+            self._member_count += len(self.members[-1])
             place = slice(len(self._buffers), len(self._buffers) + len(pickled.buffers))
             is_small = pickled.nbytes <= VALUE_BYTES_MAX
             self._index.append(_Entry(pickled.data, place, is_small and is_plain(value)))
             self._buffers += pickled.buffers
             self.nbytes += pickled.nbytes
+
+    @property
+    def repeated_count(self) -> int:
+        """How many members were pickled once more, with a further value."""
+        return self._member_count - len(self._member_ids)
 
     def joined(self) -> Payload:
         """Return all pickles as one payload, for `SharedLoader`."""
@@ -164,12 +219,20 @@ class SharedPickles:
 
 
 class SharedLoader:
-    """Makes copies of the shared values, on an engine."""
+    """Makes copies of the shared values, on an engine.
+
+    Attributes
+    ----------
+    object_bytes
+        The size of the largest pickle, without the memory of large arrays.
+    """
 
     def __init__(self, joined: Payload) -> None:
         self._index: list[_Entry] = pickle.loads(view_of(joined.buffers[0]))
         self._buffers = for_many_readers(joined.buffers[1:])
         self._originals: dict[int, object] = {}
+        pickles = (each.data or self._buffers[each.buffers.start] for each in self._index)
+        self.object_bytes = max(map(size_of, pickles), default=0)
 
     @cached_property
     def _views(self) -> list[memoryview]:

@@ -55,7 +55,7 @@ class Patch(NamedTuple):
     states
         The state when the program imported each module. "" has the present one.
     edits
-        Pickled lists of `Edit`. A client has a `Part` for a large one.
+        Pickled lists of `Edit`. A client has `Frames` for a large one.
     expected
         By module, digests of variables that the edits may fail to reproduce.
     versions
@@ -139,7 +139,7 @@ class _Unpickler(pickle.Unpickler):
 def load_edits(pickled: Nested) -> list[Edit]:
     """Return edits with values that tasks may change. This imports the modules they name."""
     stream, buffers = payload.pickle_in(*pickled)
-    edits: list[Edit] = _Unpickler(io.BytesIO(stream), buffers=map(bytearray, buffers)).load()
+    edits: list[Edit] = _Unpickler(io.BytesIO(stream), buffers=buffers).load()
     return edits
 
 

@@ -22,7 +22,8 @@ from collections.abc import Callable, Sequence
 from itertools import compress
 from typing import Any, Literal
 
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
+from parallelz.protocol.buffers import HUGE_PAGE_BYTES, INLINE_BYTES_MAX, Frame
+from parallelz.serialize.reducers.mapped_arrays import mapped_again, reduce_by_file
 from parallelz.serialize.reducers.shared import reduce_shared_array
 
 Array = Any
@@ -59,7 +60,8 @@ def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, 
     if is_private(array):
         return reduce(array, is_bare=is_bare)
     copy = functools.partial(reduce, array, is_bare=is_bare)
-    return reduce_shared_array(array, copy) or copy()
+    by_file = reduce_by_file(array, is_bare=is_bare)
+    return by_file or reduce_shared_array(array, copy) or copy()
 
 
 def is_private(array: Array) -> bool:
@@ -172,7 +174,8 @@ def _writeable(memory: Array) -> Array:
     try:
         memory.flags.writeable = True
     except ValueError:
-        return memory.copy()
+        mapped = mapped_again(memory) if memory.nbytes >= HUGE_PAGE_BYTES else None
+        return mapped if mapped is not None and mapped.flags.writeable else memory.copy()
     return memory
 
 

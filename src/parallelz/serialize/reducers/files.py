@@ -1,9 +1,9 @@
 """Pickles what stands for an open file: a `numpy.memmap`, and a dataset of xarray.
 
 If the program may write to a file through a memmap, tasks must, too: their writes to a copy
-would be lost silently. So such an argument is sent as the name of its file. All other mapped
-arrays are copied, because the receiver may be on another host, or a task may delete the file
-before the client has its result.
+would be lost silently. So such an argument is sent as the name of its file. Other mapped
+arrays arrive as plain ones; see `mapped_arrays`. Results are always copied, because a task may
+delete the file before the client has its result.
 
 A dataset that arrives opens its file when a task reads from it. The engine keeps the dataset
 for later tasks, and cannot know when the program closes its own. An open netCDF file is locked,
@@ -14,15 +14,14 @@ dataset reopens its file when it needs it.
 from __future__ import annotations
 
 import contextlib
-import mmap
 import os
-import sys
 import weakref
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type, reduce_inner_array
+from parallelz.serialize.reducers.mapped_arrays import span_of
 
 _are_copied = ContextVar("are_copied", default=False)
 _managers: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -45,12 +44,7 @@ def reduce_mapped(array: Array) -> tuple[object, ...]:
     inode = _inode_of(array.filename) if is_shared and not _are_copied.get() else None
     if inode is None:
         return reduce_inner_array(array.view(array_type()))
-    steps = [(n - 1) * step for n, step in zip(array.shape, array.strides, strict=True)]
-    before = -sum(min(0, step) for step in steps)  # bytes in front of the first item
-    length = before + sum(max(0, step) for step in steps) + array.itemsize
-    start = array.offset - array.offset % mmap.ALLOCATIONGRANULARITY  # that of the map
-    mapped = sys.modules["numpy"].frombuffer(array._mmap, "u1")
-    start += _address(array) - before - _address(mapped)
+    start, length, before = span_of(array, array)
     where = (array.filename, inode, start, length)
     return (_map_again, (*where, array.dtype, array.shape, before, array.strides))
 
@@ -61,11 +55,6 @@ def _inode_of(filename: str | os.PathLike[str] | None) -> int | None:
         return None if filename is None else os.stat(filename).st_ino
     except FileNotFoundError:
         return None
-
-
-def _address(array: Array) -> int:
-    address: int = array.__array_interface__["data"][0]
-    return address
 
 
 def _map_again(filename: str, inode: int, start: int, length: int, *layout: Array) -> Array:

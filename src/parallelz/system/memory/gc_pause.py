@@ -8,6 +8,8 @@ from collections.abc import Iterator
 
 from parallelz.system.processes.forks import disowned_by_forks
 
+LOAD_BYTES_MIN = 64 * 1024  # a smaller pickle loads about as quickly as the collector runs
+
 
 class GcPause:
     """Counts the threads that have paused the collector."""
@@ -24,6 +26,15 @@ class GcPause:
 
 pauses = GcPause()
 disowned_by_forks(pauses)
+
+
+def collect_before_load(nbytes: int) -> None:
+    """Free the last task's copy before a large pickle is loaded again.
+
+    A copy that refers to itself, as a graph of networkx does, would wait for a full collection.
+    """
+    if nbytes >= LOAD_BYTES_MIN and gc.isenabled():
+        gc.collect(1)
 
 
 @contextlib.contextmanager

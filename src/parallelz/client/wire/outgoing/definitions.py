@@ -235,8 +235,9 @@ class Definitions:
         return definition
 
     def _checked(self, function: UserFunction, mode: MapMode) -> Definition:
+        of_frames = None if mode.copies is None else self.values.of_frames
         try:
-            definition = self._linter.checking(self._cache.definition_of, function)
+            definition = self._linter.checking(self._cache.definition_of, function, of_frames)
             if not isinstance(function, Reference):
                 self._linter.check_function(function, definition, mode)
         except CorrectnessWarning:  # the user wants an error, also at the next attempt

@@ -20,10 +20,11 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.functions.cache import name_of
-from parallelz.serialize.functions.definitions import Definition, Part, define, with_patch
+from parallelz.serialize.functions.definitions import Definition, frames_apart, with_patch
 from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.inspection import goes_by_value
-from parallelz.serialize.map_data.shared_values import fields_of, objects_in
+from parallelz.serialize.map_data.records import fields_of
+from parallelz.serialize.map_data.shared_values import objects_in
 from parallelz.serialize.module_state.assignments import Code, is_blank
 from parallelz.serialize.module_state.patch import (
     Packer,
@@ -189,8 +190,8 @@ class ModuleChanges:
             if state[module] not in self._patch.edits:
                 sent: object = pickled
                 if payload.Payload(*pickled).nbytes > VALUE_BYTES_MAX:
-                    self._parts.append(part := define("data", payload.dump(pickled)))
-                    sent = Part(part.digest)
+                    sent, parts = frames_apart(payload.Payload(*pickled))
+                    self._parts += parts
                 labels = ", ".join(dict.fromkeys(each.label for each, _ in ranked))
                 self._patch.edits[state[module]] = (sent, labels)
         return state

@@ -1,0 +1,59 @@
+"""Notices large data that travels with each item of a map, although the items share it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from parallelz.serialize.by_value.captured import Survey
+from parallelz.serialize.map_data.copying import Row
+from parallelz.serialize.payload import PLAIN, arguments_in
+
+BYTES_MAX = 256 * 1024 * 1024
+"""A map tells its user if its items repeat more than this."""
+
+SAMPLE_COUNT_MAX = 16
+
+
+def sample_count(count: int) -> int:
+    """Return how many of a map's first rows to pass to `repeated_bytes`, which reads them."""
+    return min(count, SAMPLE_COUNT_MAX, max(count // 8, 3))
+
+
+def repeated_bytes(rows: Sequence[Row]) -> int:
+    """Return how many bytes a row repeats of earlier ones; 0 unless that is most of the row.
+
+    Arguments do not count, nor do values in tuples, lists and dicts, because clients send large
+    ones separately.
+    """
+    arguments = [{id(k): k for k in arguments_in((PLAIN, row, {}))} for row in rows]
+    counts = Counter(key for each in arguments for key in each)
+    apart = [k for each in arguments for key, k in each.items() if counts[key] > 1]
+    if not (added := _added_bytes([apart, *rows])[2:]):
+        return 0
+    least = min(added)
+    whole = _added_bytes([apart, rows[added.index(least) + 1]])[1]
+    return whole - least if whole > 3 * least else 0
+
+
+def _added_bytes(values: Sequence[object]) -> list[int]:
+    """Return what each value adds to one pickle of all."""
+    survey, found = Survey(), []
+    for value in values:
+        before = survey.size.nbytes
+        survey.code_in(value)
+        found.append(survey.size.nbytes - before)
+    return found
+
+
+def notice_of(nbytes: int, count: int, *, copies: bool) -> str:
+    """Return the line for a map whose items each repeat so many bytes; "" if that is little."""
+    if nbytes * count <= BYTES_MAX:
+        return ""
+    megabytes = f"{nbytes / 1e6:,.{0 if nbytes >= 1e7 else 2}f}"
+    remedy = "pass copy=False, or make it" if copies else "make it"
+    return (
+        f"The items of this map share {megabytes} MB of data in a way that needs a copy"
+        f" for each of them, {nbytes * count / 1e9:,.1f} GB in all. If the tasks only read that"
+        f" data, {remedy} a global variable that the items do not hold.\n"
+    )

@@ -1,0 +1,105 @@
+"""Pickles an array in a file that is mapped for reading as its place in that file.
+
+Such a file may be larger than the memory. A receiver on this computer maps it again, with
+copy-on-write, so it may change its array, but never the file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import mmap
+import sys
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Any
+
+MAPPED_MARK = b"_map_numpy_array"
+"""Occurs in each pickle that refers to a file."""
+
+_bytes_min: ContextVar[float] = ContextVar("mapped_bytes_min", default=math.inf)
+
+
+@contextlib.contextmanager
+def by_file(bytes_min: float) -> Iterator[None]:
+    """Pickle mapped arrays from this size on by their files; the receivers must be local."""
+    token = _bytes_min.set(bytes_min)
+    try:
+        yield
+    finally:
+        _bytes_min.reset(token)
+
+
+def reduce_by_file(array: Any, *, is_bare: bool) -> tuple[object, ...] | None:  # noqa: ANN401 - of numpy
+    """Return how to map an array again, or None if it must be copied."""
+    place = _place_of(array) if array.nbytes >= _bytes_min.get() else None
+    return place and (_map_numpy_array, (*place, is_bare))
+
+
+def mapped_again(array: Any) -> Any:  # noqa: ANN401 - of numpy
+    """Return an equal array that takes memory only where it is written, or None."""
+    place = _place_of(array)
+    return place and _map_numpy_array(*place)
+
+
+def span_of(array: Any, whole: Any) -> tuple[int, int, int]:  # noqa: ANN401 - of numpy
+    """Return where the bytes of a view of a memmap lie in the file.
+
+    Returns
+    -------
+    tuple
+        Their start, their length, and how many of them lie in front of the first item.
+    """
+    steps = [(n - 1) * step for n, step in zip(array.shape, array.strides, strict=True)]
+    before = -sum(min(0, step) for step in steps)
+    length = before + sum(max(0, step) for step in steps) + array.itemsize
+    start = whole.offset - whole.offset % mmap.ALLOCATIONGRANULARITY  # that of the mapping
+    return start + _address(array) - before - _address_of_mapping(whole), length, before
+
+
+def _place_of(array: Any) -> tuple[Any, ...] | None:  # noqa: ANN401 - of numpy
+    numpy, whole = sys.modules["numpy"], array
+    while isinstance(whole.base, numpy.ndarray):
+        whole = whole.base
+    is_mapped = isinstance(whole, numpy.memmap) and type(whole.base) is mmap.mmap
+    if not (is_mapped and whole.mode == "r" and array.size):
+        return None
+    from parallelz.system.memory.mapped_files import file_of
+
+    if (file := file_of(whole.base, _address_of_mapping(whole))) is None:
+        return None
+    return (*file,), *span_of(array, whole), array.dtype, array.shape, array.strides
+
+
+def _address_of_mapping(whole: Any) -> int:  # noqa: ANN401 - a memmap
+    return _address(sys.modules["numpy"].frombuffer(whole._mmap, "u1"))
+
+
+def _address(array: Any) -> int:  # noqa: ANN401 - of numpy
+    address: int = array.__array_interface__["data"][0]
+    return address
+
+
+def _map_numpy_array(
+    file: tuple[Any, ...],
+    start: int,
+    length: int,
+    before: int,
+    dtype: Any,  # noqa: ANN401 - of numpy
+    shape: tuple[int, ...],
+    strides: tuple[int, ...],
+    is_bare: bool = False,  # noqa: FBT001, FBT002
+) -> Any:  # noqa: ANN401 - of numpy
+    """Its name has `payload.NUMPY_MARK`, so that a bare array is made read-only."""
+    import numpy
+
+    from parallelz.system.memory.mapped_files import OpenedFile, private_view
+
+    memory, may_keep = private_view(OpenedFile(*file), start, length)
+    array = numpy.ndarray(shape, dtype, memory, before, strides)
+    if not may_keep:
+        array = array.copy("K")
+    if is_bare:  # `writable_arrays` finds the writable base
+        array = array.view()
+        array.flags.writeable = False
+    return array
