@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import time
 from pathlib import Path
 
@@ -55,3 +56,11 @@ def test_a_tunnel_is_built_again_even_if_ssh_cannot_be_started_at_first(
     finally:
         tunnel.close()
     assert not tunnel.directory.exists()
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not shutil.which("ssh"), reason="OpenSSH is not installed")
+def test_the_settings_of_a_server_include_those_of_its_arguments(tmp_path):
+    (tmp_path / "config").write_text("ConnectTimeout 90\n")
+    server = SSHServer.of("localhost", arguments=["-F", str(tmp_path / "config")])
+    assert server.configuration()["connecttimeout"] == "90"

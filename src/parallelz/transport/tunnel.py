@@ -140,7 +140,8 @@ class SSHServer(NamedTuple):
 
     def configuration(self) -> dict[str, str]:
         """Return the user's settings for this server, by their names in lower case."""
-        lines = _ask([shutil.which("ssh") or "ssh", "-G", self.host])[0].splitlines()
+        command = [shutil.which("ssh") or "ssh", *self.arguments, "-G", self.host]
+        lines = _ask(command)[0].splitlines()
         return dict(line.partition(" ")[::2] for line in lines)
 
     def has_master(self) -> bool:

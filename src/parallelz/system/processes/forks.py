@@ -131,9 +131,12 @@ def library_with_threads() -> str:
     loaded = {name: path for name, path in _HANGING.items() if re.search(path, paths)}
     if not loaded:
         return ""
-    end_idle_threads(paths.splitlines())
     # The threads may be those of OpenBLAS, which ends them before each fork.
     wait_for(fork_program(lambda: 0))
+    if not (has_native_threads() and owner_of_threads(loaded)):
+        # A forked process has OpenMP's pool without its threads, and would wait for their end.
+        return ""
+    end_idle_threads(paths.splitlines())
     return owner_of_threads(loaded) if has_native_threads() else ""
 
 
@@ -187,6 +190,10 @@ def _fork_quietly() -> int:
 
     After `warnings.catch_warnings`, the program would show each of its warnings once more.
     """
+    if getattr(sys.flags, "context_aware_warnings", False):
+        # Inside the program's `catch_warnings`, the filters of the module are not in use.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            return fork()
     filters: Any = warnings.filters
     ignored = ("ignore", re.compile(".* is multi-threaded"), DeprecationWarning, None, 0)
     filters.insert(0, ignored)
