@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -11,6 +12,7 @@ import pytest
 
 from parallelz.serialize.payload import dump, load
 from parallelz.serialize.reducers.files import copied
+from parallelz.serialize.reducers.mapped_arrays import by_file
 
 HEADER_BYTES = 24
 COUNT = 5000  # items, which take several pages of memory
@@ -81,3 +83,56 @@ def test_a_file_that_is_missing_or_another_one_is_not_written_to(file: Path) -> 
             file.write_text(text)
         with pytest.raises(FileNotFoundError, match=r"numbers.*mode='r'"):
             load(*sent)
+
+
+@pytest.mark.linux(reason="only Linux tells which file a mapping shows")
+@pytest.mark.parametrize("first", [0, 1000])
+@pytest.mark.parametrize(
+    "part",
+    [lambda a: a, lambda a: np.asarray(a)[::-3], lambda a: a.reshape(40, 100).T[3:, ::-2]],
+    ids=["all", "plain and backwards", "columns"],
+)
+def test_a_file_for_reading_is_mapped_again_but_never_written(
+    file: Path, part: Callable[[Any], Any], first: int
+) -> None:
+    mapped, before = (
+        part(np.memmap(file, "i8", "r", HEADER_BYTES + 8 * first, (4000,))),
+        file.read_bytes(),
+    )
+    with by_file(1):
+        sent = dump(SimpleNamespace(array=mapped))
+    assert sent.nbytes < 1000
+    arrived = load(*sent).array  # type: ignore[attr-defined]
+    np.testing.assert_array_equal(arrived, mapped)
+    arrived[:] = -7
+    assert file.read_bytes() == before
+
+
+@pytest.mark.linux(reason="only Linux tells which file a mapping shows")
+@pytest.mark.parametrize("is_sent_first", [False, True])
+def test_a_replaced_file_still_gives_the_data_of_the_program(
+    file: Path, is_sent_first: bool
+) -> None:
+    mapped = np.memmap(file, "i8", "r", HEADER_BYTES)
+    with by_file(1):
+        early = dump(mapped) if is_sent_first else None
+        file.unlink()
+        file.write_bytes(bytes(HEADER_BYTES + 8 * COUNT))
+        np.testing.assert_array_equal(load(*(early or dump(mapped))), np.arange(COUNT))
+
+
+@pytest.mark.linux(reason="only Linux tells which file a mapping shows")
+def test_a_file_that_is_out_of_reach_is_named(file: Path) -> None:
+    with by_file(1):
+        sent = dump(np.memmap(file, "i8", "r", HEADER_BYTES))
+    assert load(*sent)[1] == 1  # type: ignore[index]
+    file.unlink()
+    with pytest.raises(FileNotFoundError, match=r"numbers.*inside the function"):
+        load(*sent)
+
+
+def test_private_changes_to_a_mapping_travel(file: Path) -> None:
+    mapped = np.memmap(file, "i8", "c", HEADER_BYTES)
+    mapped[0] = -7
+    with by_file(1):
+        assert travel(mapped)[0] == -7

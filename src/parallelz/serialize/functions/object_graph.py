@@ -232,6 +232,8 @@ class Splitter:
         The members of the latest object and of its global values.
     contents
         What the values consist of.
+    held
+        The ids of values that lie inside other objects, and so keep their arrays writable.
     """
 
     def __init__(self, variables: SentVariables) -> None:
@@ -239,6 +241,7 @@ class Splitter:
         self.contents = ContentsCache() if comparison is None else comparison.contents
         self._pickles: dict[tuple[int, ...], _Pickle] = {}
         self.members: list[Members] = []
+        self.held: set[int] = set()
         self._variables = variables
         self._made: dict[tuple[object, ...], Graph] = {}
         self._values: dict[int, Graph] = {}  # pickled separately
@@ -358,7 +361,9 @@ class Splitter:
         reset: int = 0,
     ) -> Graph:
         """Return a `Graph`; the same one for the same arguments."""
-        is_shared = is_shared and payload.may_have_bare_arrays(value)
+        is_shared = (is_shared or id(value) in self.held) and payload.may_have_bare_arrays(
+            value
+        )
         key = (id(value), is_copy, is_shared, reset, *map(id, bases))
         if key not in self._made:
             made = self._pickle_of(

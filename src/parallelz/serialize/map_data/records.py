@@ -6,13 +6,15 @@ have nothing but its attributes. Reading one runs no code of the user.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from types import SimpleNamespace
 from typing import Any
 
 from parallelz.serialize.by_value.contents import is_plain_instance
+from parallelz.serialize.payload import SIMPLE_TYPES
 from parallelz.serialize.reducers.table import reducers
 from parallelz.system.python import internals
 
@@ -92,6 +94,15 @@ class RecordReader:
             return None
         fields = [*attributes.values(), *filled.values()]
         return Holder(kind, [*attributes, *filled], len(filled), fields)
+
+    def held_by(self, value: object, is_whole: Callable[[object], bool]) -> Iterator[object]:
+        """Yield the nearest values inside an object, but none inside those that are whole."""
+        waiting = [] if type(value) in (tuple, list, dict) else [value]
+        for each in islice(waiting, LENGTH_MAX):  # it grows meanwhile
+            if each is not value:
+                yield each
+            if not is_whole(each) and (holder := self.holder_of(each)):
+                waiting += (k for k in holder.fields if type(k) not in SIMPLE_TYPES)
 
 
 def _is_plain(sample: object) -> bool:

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.map_data.copying import Row
+from parallelz.serialize.map_data.records import RecordReader
+from parallelz.serialize.mutable_members import Members, by_id
 from parallelz.serialize.payload import PLAIN, arguments_in
 
 BYTES_MAX = 256 * 1024 * 1024
@@ -23,10 +25,10 @@ def sample_count(count: int) -> int:
 def repeated_bytes(rows: Sequence[Row]) -> int:
     """Return how many bytes a row repeats of earlier ones; 0 unless that is most of the row.
 
-    Arguments do not count, nor do values in tuples, lists and dicts, because clients send large
-    ones separately.
+    Arguments and the values in their records do not count, because clients send large ones
+    separately.
     """
-    arguments = [{id(k): k for k in arguments_in((PLAIN, row, {}))} for row in rows]
+    arguments = [*map(_values_in, rows)]
     counts = Counter(key for each in arguments for key in each)
     apart = [k for each in arguments for key, k in each.items() if counts[key] > 1]
     if not (added := _added_bytes([apart, *rows])[2:]):
@@ -34,6 +36,12 @@ def repeated_bytes(rows: Sequence[Row]) -> int:
     least = min(added)
     whole = _added_bytes([apart, rows[added.index(least) + 1]])[1]
     return whole - least if whole > 3 * least else 0
+
+
+def _values_in(row: Row) -> Members:
+    arguments, reader = [*arguments_in((PLAIN, row, {}))], RecordReader()
+    held = [k for each in arguments for k in reader.held_by(each, lambda _: False)]
+    return by_id([*arguments, *held])
 
 
 def _added_bytes(values: Sequence[object]) -> list[int]:
@@ -50,10 +58,13 @@ def notice_of(nbytes: int, count: int, *, copies: bool) -> str:
     """Return the line for a map whose items each repeat so many bytes; "" if that is little."""
     if nbytes * count <= BYTES_MAX:
         return ""
-    megabytes = f"{nbytes / 1e6:,.{0 if nbytes >= 1e7 else 2}f}"
     remedy = "pass copy=False, or make it" if copies else "make it"
     return (
-        f"The items of this map share {megabytes} MB of data in a way that needs a copy"
-        f" for each of them, {nbytes * count / 1e9:,.1f} GB in all. If the tasks only read that"
+        f"The items of this map share {_size_text(nbytes)} of data in a way that needs a copy"
+        f" for each of them, {_size_text(nbytes * count)} in all. If the tasks only read that"
         f" data, {remedy} a global variable that the items do not hold.\n"
     )
+
+
+def _size_text(nbytes: int) -> str:
+    return f"{nbytes / 1e9:,.1f} GB" if nbytes >= 999e6 else f"{nbytes / 1e6:.3g} MB"

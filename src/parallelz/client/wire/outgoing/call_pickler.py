@@ -4,6 +4,7 @@ A large argument that several tasks have is sent once per engine, as a part of t
 (`serialize.functions.large_values`). In a map, these are arguments of more than one task. In
 separate calls, they are objects that an earlier call had as well, if they have not changed.
 For other hosts, new ones count as well, unless the function's last call had new ones, too.
+What an argument holds, as in its attributes, counts as an argument.
 
 A call whose arguments overlap what its function refers to is *joint*: it is pickled together
 with a copy of the function. `serialize.functions.object_graph` keeps objects shared in both
@@ -14,8 +15,9 @@ from __future__ import annotations
 
 import weakref
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
+from itertools import chain
 from types import FunctionType
 from typing import cast
 
@@ -51,7 +53,9 @@ from parallelz.serialize.functions.definitions import (
 from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX
 from parallelz.serialize.functions.loans import RATIO_MIN, Offer
 from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.map_data.records import RecordReader
+from parallelz.serialize.map_data.shared_values import repeated_in_records
+from parallelz.serialize.mutable_members import Members, by_id, of_classes, overlap
 from parallelz.serialize.namespace.variables import COPY
 from parallelz.serialize.payload import JOINT, Call, Payload, arguments_in, members_of_classes
 from parallelz.serialize.writable_arrays import WRITABLE
@@ -103,6 +107,10 @@ class Seen:
         except TypeError:
             return None
         return is_new
+
+    def knows(self, argument: object) -> bool:
+        """Return whether an earlier call had this object."""
+        return self._arguments.get(id(argument)) is argument
 
     def expects_repeat(self, argument: object, *, is_changed: bool) -> bool:
         """Return whether an argument that was changed in place may stay as it is now.
@@ -292,20 +300,39 @@ class CallPickler:
     def _apart(self, call: Call) -> list[object]:
         """Return the large, repeated arguments of a call."""
         found, repeated = [], self._repeated or set()
-        for argument in arguments_in(call, lambda each: id(each) in repeated):
+        for argument in self._values_in(call, lambda each: id(each) in repeated):
             if id(argument) in repeated and self._is_worth_part(argument):
                 found.append(argument)
             else:
                 repeated.discard(id(argument))
         return found
 
+    def _values_in(self, call: Call, is_whole: Callable[[object], bool]) -> Iterator[object]:
+        """Yield the arguments that may be large, and what they hold unless they are whole."""
+        for argument in arguments_in(call, is_whole):
+            if type(argument) not in _SMALL_TYPES:
+                yield argument
+                for each in self._reader.held_by(argument, is_whole):
+                    self._splitter.held.add(id(each))
+                    yield each
+
+    @cached_property
+    def _reader(self) -> RecordReader:
+        return RecordReader()
+
     def _repeated_in_map(self) -> set[int]:
-        counts = Counter(key for call in self._calls for key in _arguments_of(call))
+        arguments = [_arguments_of(call) for call in self._calls]
+        counts = Counter(chain.from_iterable(arguments))
+        repeated = {key: k for each in arguments for key, k in each.items() if counts[key] > 1}
+        others = [k for each in arguments for key, k in each.items() if key not in repeated]
+        holders = of_classes(others, lambda kind: kind not in (tuple, list, dict))
+        for found in repeated_in_records([holders], 2):
+            repeated |= found
         if self._seen is not None and self._seen.has_other_hosts():
-            for key, argument in _arguments_of(self._calls[0]).items():
-                if counts[key] > 1:  # so that a single call does not take it for new
+            for argument in self._values_in(self._calls[0], lambda _: False):
+                if id(argument) in repeated:  # so that a single call does not take it for new
                     self._seen.note(argument, takes_bytes=True)
-        return {key for key, count in counts.items() if count > 1}
+        return {*repeated}
 
     def _find_repeated(self, nbytes: int) -> set[int]:
         """Return the ids of the arguments that other calls have, too, or probably will."""
@@ -320,12 +347,13 @@ class CallPickler:
             return repeated
         name = distinct_name(cast("Function", self._function)) if may_expect else ""
         is_expected = may_expect and not self._is_direct and name not in seen.varying
-        for key, argument in _arguments_of(self._calls[0]).items():
+        for key, argument in by_id([*self._values_in(self._calls[0], seen.knows)]).items():
             if (is_new := seen.note(argument, takes_bytes=may_expect)) is None:
                 continue
             if is_new:
                 values.forget_argument(argument)
-            if (is_expected or not is_new) and self._is_worth_part(argument):
+            is_held = key in self._splitter.held  # then its new holder is the expected part
+            if ((is_expected and not is_held) or not is_new) and self._is_worth_part(argument):
                 graph = self._splitter.graph_of(argument, is_copy=True)
                 part = values.of_unchanged_argument(argument, graph.pickled)
                 may_stay = may_expect and seen.expects_repeat(argument, is_changed=not part)
