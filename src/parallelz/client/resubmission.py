@@ -109,12 +109,18 @@ def _definitions_of(
         for digest, name, data, frames in map(msgspec.structs.astuple, functions):
             found[digest] = Definition(digest, name, Payload(data, tuple(frames)))
     for digest, task_id in digests.items():
-        if digest not in found:
-            name = records[task_id]["name"]
+        if digest in found:
+            continue
+        # The history keeps no function with large data, but its own client may still have it.
+        if (kept := connection.definitions.kept.get(digest)) is None:
             raise NotRecorded(
-                f"{task_id} cannot be submitted again: its function {name!r} or a large"
-                " argument is not recorded; call the function again instead"
+                f"{task_id} cannot be submitted again: its function"
+                f" {records[task_id]['name']!r} is not in the history. That keeps a function"
+                " only up to 1 MiB, together with its global variables, the data that items"
+                " share, and all that your program has changed in its modules, even if no task"
+                " reads it. Call the function again instead; a map with save_as has no limit"
             )
+        found[digest] = kept[0]
     return found
 
 
