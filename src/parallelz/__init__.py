@@ -94,6 +94,7 @@ _HOMES = {
     "register_joblib_backend": "parallelz.client.interop.register_joblib",
     "register_serializer": "parallelz.serialize.payload",
     "remote": "parallelz.client.views.remote",
+    "replace_ipyparallel": "parallelz.compat.stand_in",
     "require": "parallelz.serialize.conditions",
     "rng": "parallelz.engine.isolation.seeding",
     "submit_graph": "parallelz.client.interop.dag",

@@ -18,6 +18,7 @@ from parallelz.client.views.dependencies import Dependency
 from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction, parallel, remote
 from parallelz.cluster import Cluster
+from parallelz.compat.stand_in import replace_ipyparallel
 from parallelz.engine.isolation.seeding import rng
 from parallelz.engine.kernel.binding import bind_kernel
 from parallelz.engine.runtime.output import publish_data
@@ -137,6 +138,7 @@ __all__ = [
     "register_joblib_backend",
     "register_serializer",
     "remote",
+    "replace_ipyparallel",
     "require",
     "rng",
     "submit_graph",

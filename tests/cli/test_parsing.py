@@ -100,7 +100,11 @@ def test_misuse_is_status_2(argv: list[str]) -> None:
     [
         (["strat"], "there is no 'strat'; did you mean start?"),
         (["start", "--daemonise"], "does not know --daemonise; did you mean --daemonize?"),
-        (["start", "--sqlitedb"], "--sqlitedb is called --store=sqlite today"),
+        (["start", "--mongodb"], "use PostgreSQL: --store=postgresql://HOST/NAME"),
+        (["start", "--ports=10101-10120"], "needs only one port: --port=NUMBER"),
+        (["start", "--n"], "--n needs a value"),
+        (["start", "--work-dir=no/such/place"], "--work-dir=no/such/place: "),
+        (["start", "--work-dir=.", "--host=login"], "--work-dir cannot be used with --host"),
         (["start", "--ssh=login1"], "engines reach it with `ipenginez --ssh=HOST`"),
         (["start", "--cluster_dir=x"], "--cluster_dir is called --profile-dir today"),
         (["start", "--resources=gpu"], "gpu= is not a resource: give a name and a number"),

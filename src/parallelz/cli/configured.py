@@ -8,8 +8,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from parallelz.cli import common
+from parallelz.compat.flags import Translated, translate
+from parallelz.errors import ClusterError
 from parallelz.launch.config.files import read_configuration, split_settings
-from parallelz.launch.config.sections import COMMANDS, Command, Configuration, MisusedOption
+from parallelz.launch.config.sections import COMMANDS, Command, Configuration
 from parallelz.options.flags import Parser
 from parallelz.settings import config_file, writable_profile_dir
 
@@ -62,8 +64,9 @@ def main(
     """
     argv = sys.argv[1:] if argv is None else argv
     try:
-        others, settings = split_settings(argv)
-    except MisusedOption as error:
+        translated = translate(parser.prog, argv)
+        others, settings = split_settings(translated.argv)
+    except ClusterError as error:
         parser.error(str(error))
     args, unknown = parser.parse_known_args(others)
     chosen: common.Parser = getattr(args, "parser", parser)
@@ -72,9 +75,27 @@ def main(
     if settings and not hasattr(args, "configures"):
         first = settings[0]
         chosen.error(f"--{first.section}.{first.option} has no meaning here")
-    args.settings, args.argv = settings, argv
+    args.settings, args.argv = settings, translated.argv
+    if translated.directories:
+        _enter_directories(translated, args, chosen)
     is_generating = getattr(args, "generate_config", False) and not getattr(args, "host", None)
     return common.run_command(parser.prog, generate if is_generating else run, args)
+
+
+def _enter_directories(
+    translated: Translated, args: argparse.Namespace, parser: common.Parser
+) -> None:
+    """Obey ipyparallel's flags for directories. Other paths start where the user is."""
+    if getattr(args, "host", None):
+        parser.error(f"{' and '.join(translated.directories)} cannot be used with --host")
+    for name in ("config", "file", "profile_dir"):
+        if path := getattr(args, name, None):
+            setattr(args, name, type(path)(Path(path).expanduser().absolute()))
+            args.argv.append(f"--{name.replace('_', '-')}={getattr(args, name)}")
+    try:
+        translated.enter_directories()
+    except ClusterError as error:
+        parser.error(str(error))
 
 
 def read(args: argparse.Namespace) -> Configuration:

@@ -30,6 +30,7 @@ from parallelz.errors import ClusterError
 from parallelz.ipython_shell import is_interactive
 from parallelz.launch import cluster_file
 from parallelz.launch.config.files import read_configuration
+from parallelz.launch.config.old_profile import ignored_launchers
 from parallelz.launch.config.options import advice_on_keyword, cluster_config
 from parallelz.launch.config.sections import keywords
 from parallelz.launch.launcher import (
@@ -46,6 +47,8 @@ from parallelz.options.values import (
     to_text,
 )
 from parallelz.serialize.reducers.unsendable import never_sent
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning
 
 if TYPE_CHECKING:
     from parallelz.client.client import Client
@@ -459,6 +462,7 @@ class Cluster:
 
     def start_cluster_sync(self, n: int | None = None) -> Self:
         """Start the controller and `n` engines, and wait until the controller is ready."""
+        self._warn_of_old_profile("engines", "controller")
         with self._stopped_on_failure():
             self._control.start_cluster(n)
         return self
@@ -510,7 +514,18 @@ class Cluster:
             The id of the new set of engines, for `stop_engines`.
         """
         changes = {name: each for name, each in locals().items() if name in keywords()}
+        if engines is None:
+            self._warn_of_old_profile("engines")
         return self._control.start_engines(n, engine_set_id, engines, launcher_options, changes)
+
+    def _warn_of_old_profile(self, *parts: str) -> None:
+        """Warn if only ipyparallel's configuration says where these parts should start."""
+        if not isinstance(self._control, LocalControl):
+            return  # the profile is on another host
+        chosen = self._control.config.sections.get("Cluster", {})
+        unchosen = [part for part in parts if part not in chosen]
+        if "engines" in unchosen and (text := ignored_launchers(self.profile_dir, unchosen)):
+            warn_user(text, ClusterWarning)
 
     def connect_client_sync(self, **options: Any) -> Client:  # noqa: ANN401
         """Return a new `Client` of this cluster, with these options. You must close it."""

@@ -1,4 +1,5 @@
 """What serves only programs for ipyparallel or for earlier releases. It adds no behaviour.
 
 `moved_modules` serves old import paths, and `former_names` has advice for names that are gone.
+`stand_in` serves libraries that import ipyparallel, once a program has asked for it.
 """

@@ -16,13 +16,9 @@ _TODAY = {
     # Options of commands.
     "--client-ip": "--ip",
     "--cluster_dir": "--profile-dir",
-    "--dictdb": "--store=memory",
     "--engine-ip": "--ip",
-    "--nodb": "--store=none",
     "--regport": "--port",
     "--reuse-files": "--reuse",
-    "--sqlite": "--store=sqlite",
-    "--sqlitedb": "--store=sqlite",
 }
 
 _NO_SSH = (
@@ -43,7 +39,15 @@ _INSTEAD = {
         " cannot be pickled, or cloudpickle.dumps to pickle something yourself",
     ),
     "--enginessh": _NO_SSH,
+    "--log-url": "each process writes a log file, which `ipclusterz logs --follow` shows",
+    "--mongodb": "for a database server, use PostgreSQL: --store=postgresql://HOST/NAME",
+    "--ports": "the controller needs only one port: --port=NUMBER",
+    **dict.fromkeys(
+        ("--show-config", "--show-config-json"),
+        "--help-all shows all options, and the profile's ipclusterz_config.py has your values",
+    ),
     "--ssh": _NO_SSH,
+    "--url": "engines read the address from the controller's connection file: --file=FILE",
     "spin_thread": _NO_SPINNING,
     "stop_spin_thread": _NO_SPINNING,
 }

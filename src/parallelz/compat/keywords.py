@@ -19,18 +19,19 @@ def _ignore(value: object, keywords: dict[str, Any]) -> None:
     """Drop a keyword that changes no result."""
 
 
-def _renamed(name: str, convert: Callable[[object], object] = lambda value: value) -> Alias:
+def _renamed(name: str) -> Alias:
     def rename(value: object, keywords: dict[str, Any]) -> None:
         if keywords.get(name) is not None:
             raise TypeError(f"{name} is given twice, once under its name in ipyparallel")
-        keywords[name] = convert(value)
+        keywords[name] = value
 
     return rename
 
 
-def _launcher_name(value: object) -> str:
-    """Return "MPI" for "MPI" and for "ipyparallel.cluster.launcher.MPIEngineSetLauncher"."""
-    return re.sub(r"(?:\w+\.)*(\w+)(?:EngineSet|Controller)Launcher", r"\1", str(value))
+def launcher_name(value: object) -> str:
+    """Return "mpi" for "MPI" and for "ipyparallel.cluster.launcher.MPIEngineSetLauncher"."""
+    short = re.sub(r"(?:\w+\.)*(\w+)(?:EngineSet|Controller)Launcher", r"\1", str(value))
+    return short.lower().replace("mpiexec", "mpi")
 
 
 def _choose_profile(ipython_dir: str, keywords: dict[str, Any]) -> None:
@@ -67,9 +68,9 @@ _ALIASES: dict[str, dict[str, Alias]] = {
             "Cluster() takes no controller_args: use keywords, such as controller_ip='*' for"
             " --ip=* and store='none' for --nodb"
         ),
-        "controller_launcher_class": _renamed("controller", _launcher_name),
+        "controller_launcher_class": _renamed("controller"),
         "delay": _ignore,
-        "engine_launcher_class": _renamed("engines", _launcher_name),
+        "engine_launcher_class": _renamed("engines"),
         "log": _ignore,
         "log_level": _ignore,
         "send_engines_connection_env": _ignore,

@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 
 from parallelz import settings
+from parallelz.compat.keywords import launcher_name
 from parallelz.errors import ClusterError
 from parallelz.options.option import Option
 from parallelz.options.values import nearest, to_count, to_count_or_0, to_seconds
@@ -48,7 +49,7 @@ def to_engine_launcher(name: str) -> str:
 
 def to_controller_launcher(name: str) -> str:
     """The same as `to_engine_launcher`, for controllers."""
-    if str(name).lower() in ENGINE_LAUNCHERS.keys() - CONTROLLER_LAUNCHERS.keys():
+    if launcher_name(name) in ENGINE_LAUNCHERS.keys() - CONTROLLER_LAUNCHERS.keys():
         raise ClusterError(
             f"{name!r} starts engines only, because a controller is one process; leave this out"
             f" to start it on this host, or use one of {', '.join(CONTROLLER_LAUNCHERS)}"
@@ -57,8 +58,8 @@ def to_controller_launcher(name: str) -> str:
 
 
 def _checked(name: str, launchers: Mapping[str, str]) -> str:
-    """Return the name in lower case, because ipyparallel writes some in capitals."""
-    known = str(name).lower()
+    """Return our name of a launcher, which may be given as in ipyparallel."""
+    known = launcher_name(name)
     if known not in launchers:
         hint = nearest(str(name), launchers)
         raise ClusterError(f"there is no launcher called {name!r}; {hint}")

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import logging
 import os
+import subprocess
+import sys
+import types
+import warnings
 
 import joblib
 import numpy as np
@@ -107,6 +111,7 @@ def test_import_paths_work_on_engines_and_here(rc):
     ar.get()
     assert ar.data == {"step": 2}
     assert isinstance(ar, ipp.client.asyncresult.AsyncResult)
+    assert isinstance(ar.metadata, ipp.client.client.Metadata)
     assert ipp.util.interactive is ipp.interactive
 
 
@@ -117,3 +122,86 @@ def test_joblib_knows_the_name_and_the_backend(rc, monkeypatch):
     for backend in ("ipyparallel", ipp.joblib.IPythonParallelBackend(view)):
         pids = joblib.Parallel(2, backend)(joblib.delayed(os.getpid)() for _ in range(4))
         assert set(pids) <= set(rc[:].apply_sync(os.getpid))
+
+
+def test_decorators_take_targets(rc, dv, lv):
+    pids = dv.apply_sync(os.getpid)
+    for view in (dv, lv):
+        remote = view.remote(block=True, targets=rc.ids[1])(lambda: os.getpid())
+        assert remote() == pids[1]
+    parallel = dv.parallel(block=True, targets=rc.ids[1:2])(
+        lambda part: [os.getpid()] * len(part)
+    )
+    assert parallel("ab") == [pids[1]] * 2
+    assert dv.apply_sync(os.getpid) == pids
+
+
+def test_choosing_a_pickler_gives_a_result(dv):
+    assert dv.use_cloudpickle().get() == dv.use_pickle().get() == [None] * len(dv)
+
+
+@pytest.mark.posix(reason="it names MPI")
+def test_a_launcher_of_ipyparallel_is_reported_before_anything_starts(tmp_path):
+    (tmp_path / "ipcluster_config.py").write_text("c.Cluster.engine_launcher_class = 'MPI'")
+    cluster = ipp.Cluster(n=1, profile_dir=tmp_path)
+    for start in (cluster.start_cluster_sync, cluster.start_engines_sync):
+        with (
+            warnings.catch_warnings(action="error"),
+            pytest.raises(ipp.ClusterWarning, match=r"c\.Cluster\.engines = 'mpi'"),
+        ):
+            start()
+    assert cluster.controller is None
+    (tmp_path / "ipclusterz_config.py").write_text("c.Cluster.engines = 'local'")
+    with warnings.catch_warnings(action="error"), ipp.Cluster(n=1, profile_dir=tmp_path) as rc:
+        assert rc.ids == [0]
+
+
+LIBRARY = """
+import ipyparallel.client.view
+from ipyparallel.error import RemoteError
+
+def solve(client):
+    assert isinstance(client[:], ipyparallel.client.view.DirectView)
+    assert isinstance(client, ipyparallel.client.client.Client)
+    try:
+        client[0].apply_sync(int, "no number")
+    except RemoteError:
+        return client[0].apply_sync(name_of_package)
+
+def name_of_package():
+    return ipyparallel.__name__
+"""
+
+PROGRAM_WITH_LIBRARY = """
+import sys
+import parallelz
+
+parallelz.replace_ipyparallel()
+parallelz.replace_ipyparallel()
+import solver
+
+print(solver.solve(parallelz.Client(profile_dir=sys.argv[1])))
+"""
+
+
+def test_a_library_that_imports_ipyparallel_gets_parallelz(rc, cluster_profile_dir, tmp_path):
+    def own_ipyparallel():
+        import sys
+        import types
+
+        return sys.modules.setdefault("ipyparallel", types.ModuleType("the real one")).__name__
+
+    (tmp_path / "solver.py").write_text(LIBRARY)
+    (tmp_path / "program.py").write_text(PROGRAM_WITH_LIBRARY)
+    assert rc[0].apply_sync(own_ipyparallel) == "the real one"
+    command = [sys.executable, tmp_path / "program.py", cluster_profile_dir]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr) == ("parallelz\n", "")
+    # Another program on the same engine has not asked for it.
+    assert rc[0].apply_sync(lambda: sys.modules.pop("ipyparallel").__name__) == "the real one"
+
+
+def test_it_is_too_late_once_ipyparallel_is_imported(monkeypatch):
+    monkeypatch.setitem(sys.modules, "ipyparallel", types.ModuleType("ipyparallel"))
+    with pytest.raises(RuntimeError, match="before you import any library"):
+        ipp.replace_ipyparallel()

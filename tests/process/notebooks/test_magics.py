@@ -119,6 +119,12 @@ def test_a_cell_can_run_on_some_engines(
     assert rc[:]["a"] == expected
 
 
+def test_the_singular_of_targets_works_too(run: Run, rc: Client) -> None:
+    rc[:]["a"] = 0
+    run("%%px --target 1\na = 1")
+    assert rc[:]["a"] == [0, 1]
+
+
 def test_wrong_options_are_explained(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     for cell, message in (
         ("%%px --targets nobody\n1", "Give engines such as all, 0, [0,1] or ::2"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import dataclasses
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Callable
@@ -55,6 +56,7 @@ def add_running(parser: MagicArgumentParser) -> None:
     add = parser.add_argument
     on, off = (partial(add, action="store_const", const=value) for value in (True, False))
     add("-t", "--targets", help="the engines: all, 0, [0,1] or ::2")
+    add("--target", dest="targets", help=argparse.SUPPRESS)  # courses on ipyparallel write this
     on("-b", "--block", help="wait for the engines and show what they do")
     off(
         "-a",

@@ -376,10 +376,10 @@ class DirectView(View):
 
     # -- picklers --------------------------------------------------------------------------
 
-    def use_dill(self) -> None:
+    def use_dill(self) -> AsyncResult:
         """Use dill, here and on these engines, for objects that cannot be pickled otherwise.
 
-        This waits for the engines. Engines that join later do not use dill.
+        This waits for the engines, so the result is ready. Later engines do not use dill.
 
         Raises
         ------
@@ -389,20 +389,22 @@ class DirectView(View):
             If dill is not installed on the engines.
         """
         use_dill()
-        self._use("use_dill")
+        return self._use("use_dill")
 
-    def use_cloudpickle(self) -> None:
+    def use_cloudpickle(self) -> AsyncResult:
         """Use only pickle and cloudpickle, here and on these engines, which is the default."""
         use_cloudpickle()
-        self._use("use_cloudpickle")
+        return self._use("use_cloudpickle")
 
-    def use_pickle(self) -> None:
+    def use_pickle(self) -> AsyncResult:
         """The same as `use_cloudpickle`, which functions without a module need anyway."""
-        self.use_cloudpickle()
+        return self.use_cloudpickle()
 
-    def _use(self, name: str) -> None:
+    def _use(self, name: str) -> AsyncResult:
         definition = named_definition("parallelz.serialize.reducers.dill_fallback", name)
-        self._submit(definition, (PLAIN, (), {}), name).get_or_cancel()
+        result = self._submit(definition, (PLAIN, (), {}), name)
+        result.get_or_cancel()
+        return result
 
     def _finish(self, result: AsyncResult, block: bool | None) -> ResultValue:  # noqa: FBT001
         return result.get_or_cancel() if self._is_blocking(block) else result

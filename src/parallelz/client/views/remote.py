@@ -46,6 +46,7 @@ class RemoteFunction(Generic[P, R]):
         self.view = view
         self.func = function
         self.block = block
+        self._targets = flags.pop("targets", None)
         self.flags = flags
         if "seed" in flags:  # once, so that each call gets the next stream
             flags["seed"] = streams_of(flags["seed"])
@@ -72,7 +73,7 @@ class RemoteFunction(Generic[P, R]):
     def _flagged_view(self) -> Caller:
         """Return the view in its current state, with the options of this function."""
         block = {} if self.block is None else {"block": self.block}
-        return self.view.with_flags(**self.flags, **block)
+        return self.view._at(self._targets).with_flags(**self.flags, **block)
 
 
 class ParallelFunction(RemoteFunction[..., R]):

@@ -58,6 +58,8 @@ _PATTERNS = {
     rf"{_LISTENING}\.db_class": "History.store",
     r"\w+\.scheme(?:_name)?": "Scheduler.scheme",
     r"TaskScheduler\.hwm": "Scheduler.hwm",
+    r"HeartMonitor\.period": "Heartbeat.period_s",
+    r"IPEngine(?:App)?\.wait_for_url_file": "Engine.file_wait_s",
     r"IPEngine(?:App)?\.startup_script": "Engine.startup_file",
     r"IPEngine(?:App)?\.startup_command": "Engine.startup_code",
 }

@@ -22,6 +22,7 @@ from functools import cache, partial, reduce
 from operator import eq, getitem
 from typing import Any, NamedTuple
 
+from parallelz.compat import stand_in
 from parallelz.serialize.reducers.shared import warners
 from parallelz.system.output import log_relay
 from parallelz.system.python import internals
@@ -383,6 +384,12 @@ _SETTINGS = {
         read=lambda jax: jax.config.jax_enable_x64,
         write=lambda jax, value: jax.config.update("jax_enable_x64", value),
         watch=lambda jax: [lambda: jax.config.jax_enable_x64],
+    ),
+    stand_in.__name__: _Setting(
+        usual=False,  # whether `replace_ipyparallel` was called
+        read=lambda _: stand_in.is_replacing(),
+        write=lambda _, value: stand_in.set_replacing(is_wanted=value),
+        watch=lambda _: [stand_in.is_replacing],
     ),
     # The key with which this process may use the objects of its managers.
     "multiprocessing.managers": _Setting(
