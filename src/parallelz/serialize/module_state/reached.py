@@ -10,7 +10,7 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from types import FunctionType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.walk import (
@@ -79,6 +79,8 @@ class Reached:
         if kind is FunctionType:
             is_of_user = is_own(value.__globals__.get("__name__"))
             return self._visit_function(value) if is_of_user else own_parts(value)
+        if kind is MethodType and is_own(type(value.__self__).__module__):
+            return value.__self__, value.__func__  # also after ``cut = _default.cut``
         if kind in PARTS_OF and kind not in (tuple, frozenset):
             return PARTS_OF[kind](value)
         if issubclass(kind, type):

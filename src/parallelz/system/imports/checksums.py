@@ -6,11 +6,13 @@ import mmap
 import pickle
 import sys
 import zlib
+from collections.abc import Sequence
 from contextvars import ContextVar
 from types import FunctionType, ModuleType
 from typing import Any
 
-from parallelz.system.signals.signal_errors import has_dumped, pass_on_signal_error
+from parallelz.system.imports.places import ATOMS
+from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 _UNREAD_PACKAGES = (
     "random",
@@ -26,19 +28,52 @@ _UNREAD_PACKAGES = (
 
 _PIECE_LENGTH = 2**16
 
+_SAFE_RECURSION_LIMIT = 5000
+"""With a higher limit, pickle may overflow the C stack instead of raising RecursionError."""
+
+_INLINE_COUNT_MAX = 50  # objects in one step of a `_FlatReader`, and so its greatest depth
+_FEW = 4  # so many checksums may each read all the data of a module
+_OVERHEAD_BYTES = 200  # by which a pickle of its own may exceed an object's part of a joint one
+
 
 class Checksum:
     """The checksum of an object's pickle, in which code counts by its identity.
+
+    Parameters
+    ----------
+    like
+        An earlier checksum, with which this one must be comparable.
 
     Attributes
     ----------
     value
         None if the object cannot be read.
+    is_exact
+        Whether the object has only built-in containers and atoms, so that no part is left out.
     """
 
-    def __init__(self, target: object) -> None:
+    def __init__(self, target: object, like: Checksum | None = None) -> None:
+        self.value: int | None = None
+        self.is_exact = False
         self._sum = self.nbytes = 0
-        self.value = self._sum if has_dumped(_Reader(self), target) else None
+        has_high_limit = sys.getrecursionlimit() > _SAFE_RECURSION_LIMIT
+        self._is_flat: bool = like._is_flat if like else has_high_limit
+        try:
+            self._read(target)
+        except Exception as error:  # noqa: BLE001 - the user's objects may raise anything
+            pass_on_signal_error(error)
+
+    def _read(self, target: object) -> None:
+        reader = _FlatReader(self) if self._is_flat else _Reader(self)
+        try:
+            reader.read(target)
+        except RecursionError:  # a long chain of linked objects
+            self._is_flat = True
+            self._sum = self.nbytes = 0
+            reader = _FlatReader(self)
+            reader.read(target)
+        self.value = self._sum
+        self.is_exact = not reader.has_met_objects
 
     def write(self, data: bytes | pickle.PickleBuffer) -> None:
         """Add a piece of the pickle."""
@@ -47,36 +82,74 @@ class Checksum:
         self.nbytes += len(view)
 
 
+def separate_checksums(values: Sequence[object]) -> list[Checksum]:
+    """Return checksums of the first values, in a time that is proportional to all their data.
+
+    Usually each value gets one. But if 900 agents know their world, each checksum reads that
+    whole world. Then the list is shorter, and the other values need one checksum together.
+    """
+    if len(values) <= _FEW:
+        return [Checksum(value) for value in values]
+    left_bytes = _FEW * Checksum(values).nbytes + _OVERHEAD_BYTES * len(values)
+    checksums = []
+    for value in values:
+        checksum = Checksum(value)
+        checksums.append(checksum)
+        left_bytes -= checksum.nbytes
+        if left_bytes < 0:
+            break
+    return checksums
+
+
 class _Reader(pickle.Pickler):
+    """Writes a pickle that nobody loads. A call of `id` stands for each constructor."""
+
     def __init__(self, checksum: Checksum) -> None:
         super().__init__(checksum, 5, buffer_callback=checksum.write)
+        self.has_met_objects = False
         self._checksum = checksum
         self._array = getattr(sys.modules.get("numpy"), "ndarray", ())
         self._tensor = getattr(sys.modules.get("torch"), "Tensor", ())
+        self._is_unread: dict[int, bool] = {}  # by the id of a class
+
+    def read(self, target: object) -> None:
+        """Add an object to the checksum."""
+        self.dump(target)
 
     def reducer_override(self, obj: Any) -> Any:  # noqa: ANN401 - a reduce value
         kind = type(obj)
+        self.has_met_objects = True
         if obj is id:
             return NotImplemented
-        if issubclass(kind, type | FunctionType | ModuleType):
-            return id, (id(getattr(obj, "__code__", obj) if kind is FunctionType else obj),)
-        if str(kind.__module__).startswith(_UNREAD_PACKAGES) or hasattr(kind, "__next__"):
+        if kind is FunctionType:
+            return id, (id(obj.__code__),)
+        if issubclass(kind, (type, ModuleType)):
+            return id, (id(obj),)
+        if id(kind) not in self._is_unread:
+            self._is_unread[id(kind)] = _is_unread(kind)
+        if self._is_unread[id(kind)]:
             return id, ()
-        if any("__class__" in vars(base) for base in kind.__mro__[:-1]):
-            return id, ()  # a lazy proxy, which pickling would evaluate too early
         try:
-            if kind is ContextVar:
-                return id, (obj.get(),)
-            if issubclass(kind, self._tensor):
-                return id, (obj.detach().numpy(),)
-            if issubclass(kind, self._array) and not obj.dtype.hasobject:
-                self._add_array(obj)
-                return id, (obj.shape, getattr(obj, "mask", None))
-            reduced = obj.__reduce_ex__(5)
-        except Exception as error:  # noqa: BLE001 - such as a lock; the rest still counts
+            return self._reduce(obj)
+        except Exception as error:  # such as a lock; the rest still counts
             pass_on_signal_error(error)
+            if isinstance(error, RecursionError) and not isinstance(self, _FlatReader):
+                raise
             return id, ()
-        return (id, (reduced[1],), *reduced[2:5]) if type(reduced) is tuple else (id, ())
+
+    def _reduce(self, obj: Any) -> tuple[object, ...]:  # noqa: ANN401 - any object
+        kind = type(obj)
+        if kind is ContextVar:
+            return id, (obj.get(),)
+        if issubclass(kind, self._tensor):
+            return id, (obj.detach().numpy(),)
+        if issubclass(kind, self._array) and not obj.dtype.hasobject:
+            self._add_array(obj)
+            return id, (obj.shape, getattr(obj, "mask", None))
+        reduced = obj.__reduce_ex__(5)
+        if type(reduced) is not tuple:  # the name of a global
+            return id, ()
+        return id, (reduced[1],), *reduced[2:5]
 
     def _add_array(self, array: Any) -> None:  # noqa: ANN401 - numpy is optional
         owner = root = array
@@ -90,3 +163,32 @@ class _Reader(pickle.Pickler):
         flags = ["external_loop", "buffered", "zerosize_ok"]
         for piece in sys.modules["numpy"].nditer(array, flags, buffersize=_PIECE_LENGTH):
             self._checksum.write(piece.tobytes())
+
+
+class _FlatReader(_Reader):
+    """Reads data of any depth, by putting deep objects into a queue. This is slower."""
+
+    def read(self, target: object) -> None:
+        self._queue = [target]
+        self._numbers: dict[int, int] = {}  # places in the queue, by id
+        for value in self._queue:  # it grows meanwhile
+            self._inline_count = 0
+            self.dump(value)
+
+    def persistent_id(self, obj: object) -> int | None:
+        if type(obj) in ATOMS or obj is id:
+            return None
+        self._inline_count += 1
+        if self._inline_count <= _INLINE_COUNT_MAX:
+            return None
+        if id(obj) not in self._numbers:
+            self._numbers[id(obj)] = len(self._queue)
+            self._queue.append(obj)
+        return self._numbers[id(obj)]
+
+
+def _is_unread(kind: type) -> bool:
+    if str(kind.__module__).startswith(_UNREAD_PACKAGES) or hasattr(kind, "__next__"):
+        return True
+    # A lazy proxy, which pickling would evaluate too early.
+    return any("__class__" in vars(base) for base in kind.__mro__[:-1])

@@ -90,9 +90,12 @@ def _import(
     if not running:
         _thread.before = _present_changes()
     running.append(name)
+    is_new_package = "__path__" in vars(module) and not _submodules_of(name)
     try:
         execute(module)
         _take_snapshot(name, module, _thread.before, added)
+        if is_new_package:
+            _record_effects_of_package(name)
         parent, _, last = name.rpartition(".")
         if watchers and parent in sys.modules:  # they may import modules that expect this
             vars(sys.modules[parent]).setdefault(last, module)
@@ -103,14 +106,20 @@ def _import(
         running.pop()
         if not running:
             _record_side_effects(_thread.before)
-            for change in _thread.before:
-                with suppress(Exception):
-                    change.loosen()
+            _loosen(_thread.before)
         _announce(running[-1] if running else "")
 
 
 # `warnings` skips frames with such a file name, so a module's ``stacklevel=2`` still works.
 _import.__code__ = _import.__code__.replace(co_filename="<parallelz in importlib._bootstrap>")
+
+
+def _loosen(before: list[Change]) -> None:
+    """Reduce the changes that the new snapshots keep to those that engines may need."""
+    before[:] = [change for change in before if not change.is_by_package]
+    for change in before:
+        with suppress(Exception):
+            change.loosen()
 
 
 def _announce(name: str) -> None:
@@ -141,18 +150,32 @@ def _take_snapshot(
 
 def _present_changes() -> list[Change]:
     with suppress(Exception):
-        found = snapshots.current().values()
-        return snapshots.changes_in(
-            found, snapshots.altered_ids(found, is_quick=True), is_quick=True
-        )
+        compared = snapshots.current().values()
+        altered = snapshots.altered_ids(compared, is_quick=True)
+        return snapshots.changes_in(compared, altered, is_quick=True)
     return []
 
 
 def _record_side_effects(before: list[Change]) -> None:
     """Record what an import has changed in other modules."""
     with suppress(Exception):
-        earlier = {each.key: each for each in before}
-        for each in snapshots.changes_in(snapshots.current().values(), is_quick=True):
-            known = earlier.get(each.key)
-            if known is None or not places.is_same(known.value, each.value):
-                each.node.snapshot.set_by_imports[each.key] = each.value
+        earlier = {change.key: change for change in before}
+        for change in snapshots.changes_in(snapshots.current().values(), is_quick=True):
+            known = earlier.get(change.key)
+            if known is None or not places.is_same(known.value, change.value):
+                change.node.snapshot.set_by_imports[change.key] = change.value
+
+
+def _record_effects_of_package(name: str) -> None:
+    """Record what the import of a package has changed in its own modules.
+
+    periodictable adds 3,000 isotopes to its table that way. No map needs to send them.
+    """
+    with suppress(Exception):
+        for change in snapshots.changes_in(_submodules_of(name), is_quick=True):
+            change.node.snapshot.set_by_package[change.key] = change.value
+
+
+def _submodules_of(package: str) -> list[Snapshot]:
+    names = [name for name in [*snapshots.own_names] if name.startswith(f"{package}.")]
+    return [snapshot for name in names if (snapshot := snapshots.snapshot_of(name))]

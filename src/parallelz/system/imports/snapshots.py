@@ -6,6 +6,7 @@ the user's objects are compared place by place. Anything else is compared by a c
 
 from __future__ import annotations
 
+import gc
 import math
 import sys
 from itertools import chain, compress
@@ -21,11 +22,21 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
     from typing import Any
 
+    from parallelz.system.imports.checksums import Checksum
+
 Path = tuple["Any", ...]
 """The name of a module, and the places that lead from there to an object."""
 
+Link = tuple["Node | None", Path, object]
+"""A node, a path through it, and the object there."""
+
+Readings = dict["Checksum", "Checksum"]
+"""The present checksums of objects, by their checksums in the snapshot."""
+
 ITEMS_MAX = 1000  # a longer container gets a checksum
 NODES_MAX = 2000  # of one module; deeper data gets checksums
+DEPTH_MAX = 50  # of a node, so that no path follows a long chain of linked objects
+KEPT_BYTES_MAX = 512 * 1024  # of a value that a snapshot keeps after the program has dropped it
 QUICK_BYTES_MAX, QUICK_COUNT_MAX = 64 * 1024, 20
 """Before each import, only so many small checksums of a module are computed again."""
 
@@ -53,13 +64,19 @@ class Node:
 
     A *loose* node does not keep its object alive, because that may hold much data or an open
     file. The tables of other nodes contain such a node instead of its object.
+
+    Attributes
+    ----------
+    group
+        The nodes that its checksum covers together. None: it covers only this one.
     """
 
     def __init__(
         self, snapshot: Snapshot, parent: Node | None, path: Path, value: object
     ) -> None:
         self.snapshot, self.parent, self.path, self.id = snapshot, parent, path, id(value)
-        self.checksum: Any = None
+        self.checksum: Checksum | None = None
+        self.group: list[Node] | None = None
         self.has_loose_parts = False
         self.look_up: Callable[[], object] | None = None  # only of a loose node
         self._value, self._kind = value, type(value)
@@ -110,33 +127,44 @@ class Node:
             return (*self.tables[ITEM],)
         return self.tables.get(place[0], {}).get(place[1], Absent)
 
-    def is_altered(self) -> bool:
-        """Return whether it has a checksum, and that has changed."""
-        if not self.checksum or (value := self.value) is Gone:
+    def is_altered(self, readings: Readings | None = None) -> bool:
+        """Return whether it has a checksum, and that has changed.
+
+        A caller that asks many nodes passes one dict to all, so that a group is read once.
+        """
+        value = self.value
+        if self.checksum is None or value is Gone:
             return False
-        return bool(_checksum_of(value).value != self.checksum.value)
+        readings = {} if readings is None else readings
+        if self.checksum not in readings:
+            target = [node.value for node in self.group] if self.group else value
+            readings[self.checksum] = type(self.checksum)(target, like=self.checksum)
+        return readings[self.checksum].value != self.checksum.value
 
     def changes(self, altered: Collection[int] = ()) -> Iterator[Change]:
         """Yield the places that have other values now, or objects with these ids."""
-        if self.value is Gone:
+        value = self.value
+        if value is Gone:
             return
         tables = self.tables
-        if ITEM in tables and _is_long(self.value):  # too many to list; see `altered_ids`
-            yield Change(self, ALL, places.read(self.value, ALL))
+        if ITEM in tables and _is_long(value):  # too many to list; see `altered_ids`
+            yield Change(self, ALL, places.read(value, ALL))
             return
-        for kind, now in places.tables_of(self.value).items():
+        for kind, now in places.tables_of(value).items():
             before = tables.get(kind, {})
             has_same_keys = _are_identical(now, before)
             if has_same_keys and not altered and _are_identical(now.values(), before.values()):
                 continue
             for key in before | now:
-                old, new = before.get(key, Absent), now.get(key, Absent)
-                ids = map(id, new if kind == CONTENT else [new])
-                is_changed = not places.is_same(old, new) or any(k in altered for k in ids)
+                old = before.get(key, Absent)
+                new = now.get(key, Absent)
+                held = new if kind == CONTENT else [new]
+                is_altered = any(id(each) in altered for each in held)
+                is_changed = is_altered or not places.is_same(old, new)
                 if is_changed and not self.ignores(kind, key, new):
                     yield Change(self, (kind, key), new)
             if kind == ITEM and not places.is_same((*before,), (*now,)):
-                yield Change(self, ALL, (*now,))
+                yield Change(self, ALL, (*now,))  # the order of the keys
 
     def ignores(self, kind: str, key: Any, value: object) -> bool:  # noqa: ANN401 - any key
         """Return whether Python itself maintains a place."""
@@ -150,7 +178,17 @@ class Node:
 
 
 class Change:
-    """A place whose value differs from the snapshot. Its `names` lead there from the module."""
+    """A place whose value differs from the snapshot.
+
+    Attributes
+    ----------
+    names
+        The attributes that lead there from the module.
+    is_by_import
+        Whether the import of another module has made it, as by adding to a registry.
+    is_by_package
+        Whether that was a package around this module, so that every process repeats it.
+    """
 
     def __init__(self, node: Node, place: places.Place, value: object) -> None:
         self.node, self.place = node, place
@@ -159,8 +197,10 @@ class Change:
         self.path: Path = (*node.path, place)
         self.module: str = node.path[0]
         self.names = [str(key) for kind, key in self.path[1:] if kind in (ATTRIBUTE, FIELD)]
-        imported = node.snapshot.set_by_imports
-        self.is_by_import = self.key in imported and places.is_same(imported[self.key], value)
+        by_import = node.snapshot.set_by_imports.get(self.key, Gone)
+        by_package = node.snapshot.set_by_package.get(self.key, Gone)
+        self.is_by_import = places.is_same(by_import, value)
+        self.is_by_package = self.is_by_import and places.is_same(by_package, value)
 
     @property
     def value(self) -> Any:  # noqa: ANN401 - any object
@@ -168,12 +208,18 @@ class Change:
         return self._look_up()
 
     def loosen(self) -> None:
-        """Stop keeping the value alive, if it is a file or a large array or table."""
-        kind = type(value := self.value)
-        is_large = hasattr(kind, "shape") and math.prod(value.shape) > QUICK_BYTES_MAX
-        if kind.__weakrefoffset__ and (is_large or hasattr(kind, "close")):
+        """Stop keeping the value alive, if it has much data or an open file."""
+        value = self.value
+        bytes_max = KEPT_BYTES_MAX
+        if self.place[0] == ITEM:  # each item of a dict is a change of its own
+            bytes_max //= dict.__len__(self.node.value) or 1
+        if _may_be_kept(value, bytes_max):
+            return
+        if type(value).__weakrefoffset__:
             weak = ref(value)
             self._look_up = lambda: Gone if weak() is None else weak()
+        else:  # such as a list
+            self._look_up = _StillInPlace(self.node, self.place, value)
 
     @property
     def old(self) -> Any:  # noqa: ANN401 - any object
@@ -192,8 +238,32 @@ class Change:
         return ".".join([self.module, *self.names]).partition(".__closure__")[0]
 
 
+class _StillInPlace:
+    """A weak reference to any value, which is valid while the value stays in its place."""
+
+    def __init__(self, node: Node, place: places.Place, value: Any) -> None:  # noqa: ANN401
+        self._node, self._place = node, place
+        self._length = len(value) if place == ALL else 0
+        self._identity: object = self._identity_of(value)
+
+    def __call__(self) -> object:
+        holder = self._node.value
+        value = Gone if holder is Gone else places.read(holder, self._place)
+        if self._place == ALL and value is not Gone:
+            value = value[: self._length]  # the program may have appended more
+        if value is Gone or self._identity_of(value) != self._identity:
+            self._identity = None  # for good, because a later object may get the same id
+            return Gone
+        return value
+
+    def _identity_of(self, value: Any) -> object:  # noqa: ANN401 - any object
+        return hash((*map(id, value),)) if self._place == ALL else (id(value), type(value))
+
+
 class Snapshot:
-    """The nodes that a module was the first to reach. It lives in the module's spec.
+    """The objects of a module at the end of its import. It lives in the module's spec.
+
+    An object that two modules share belongs to the first snapshot.
 
     Attributes
     ----------
@@ -203,33 +273,70 @@ class Snapshot:
         Its functions, the other nodes that are compared place by place, and the rest.
     set_by_imports
         What the imports of other modules have put into its places, as into a registry.
+    set_by_package
+        The same for the import of a package that contains the module.
     """
 
     def __init__(self, name: str, module: ModuleType, before: list[Change] | None) -> None:
         self.before = before
         self.set_by_imports: dict[tuple[int, places.Place], Any] = {}
+        self.set_by_package: dict[tuple[int, places.Place], Any] = {}
         self.functions: list[Node] = []
         self.holders: list[Node] = []
         self.opaque: list[Node] = []
-        waiting: list[tuple[Node | None, Path, object]] = [(None, (name,), module)]
-        for parent, path, value in waiting:  # it grows meanwhile
-            if value is module or (not node_of(value) and _belongs_to_user(path, value)):
-                node = nodes[id(value)] = Node(self, parent, path, value)
-                self._add(node, is_full=len(waiting) > NODES_MAX and len(path) > 2)
-                waiting += ((node, *k) for k in _children_of(node) if k[1] is not module)
-        small = [k for k in self.opaque if k.checksum and k.checksum.nbytes <= QUICK_BYTES_MAX]
-        self.small = small[:QUICK_COUNT_MAX]
-        self.dicts = [each for each in self.holders if ITEM in each.tables]
-        self._loosen(waiting)
+        self._unread: list[Node] = []  # the opaque ones that need a checksum
+        links = self._add_nodes(name, module)
+        self._add_checksums()
+        self.dicts = [node for node in self.holders if ITEM in node.tables]
+        self._loosen(links)
         self._prepare_views()
 
-    def _loosen(self, links: list[tuple[Node | None, Path, object]]) -> None:
+    def _add_nodes(self, name: str, module: ModuleType) -> list[Link]:
+        """Add the nodes breadth first, and return all references between objects."""
+        links: list[Link] = [(None, (name,), module)]
+        for parent, path, value in links:  # it grows meanwhile
+            if value is not module and (node_of(value) or not _belongs_to_user(path, value)):
+                continue
+            node = nodes[id(value)] = Node(self, parent, path, value)
+            is_variable = len(path) <= 2
+            is_too_far = len(links) > NODES_MAX and not is_variable and not callable(value)
+            is_too_deep = len(path) > DEPTH_MAX and not issubclass(type(value), _CODE)
+            self._add(node, is_beyond_limits=is_too_far or is_too_deep)
+            for child_path, child in _children_of(node):
+                if child is not module:
+                    links.append((node, child_path, child))
+        return links
+
+    def _add_checksums(self) -> None:
+        self.small: list[Node] = []
+        if not self._unread:
+            return
+        # Imported late, because pickle is slow to import.
+        from parallelz.system.imports.checksums import Checksum, separate_checksums
+
+        checksums = separate_checksums([node.value for node in self._unread])
+        for node, checksum in zip(self._unread, checksums, strict=False):
+            node.checksum = checksum
+            if checksum.nbytes <= QUICK_BYTES_MAX and len(self.small) < QUICK_COUNT_MAX:
+                self.small.append(node)
+        group = self._unread[len(checksums) :]
+        joint = Checksum([node.value for node in group])
+        for node in group:
+            node.checksum, node.group = joint, group
+
+    def _loosen(self, links: list[Link]) -> None:
         for node in (*self.opaque, *self.holders):
             if node.checksum or hasattr(type(node.value), "__del__"):
                 node.loosen()
-        loose = {k.id: k for *_, value in links if (k := node_of(value)) and k.look_up}
-        for holder in {parent for parent, _, value in links if parent and id(value) in loose}:
-            holder.release(loose)
+        loose: dict[int, Node] = {}
+        parents: set[Node] = set()
+        for parent, _, value in links:
+            child = node_of(value)
+            if parent and child and child.look_up:
+                loose[child.id] = child
+                parents.add(parent)
+        for parent in parents:
+            parent.release(loose)
 
     def _prepare_views(self) -> None:
         """Prepare a comparison of most nodes together, which runs in C."""
@@ -256,7 +363,7 @@ class Snapshot:
     def __reduce__(self) -> tuple[object, ...]:
         return (bool, ())  # a module that goes by value has no snapshot
 
-    def _add(self, node: Node, *, is_full: bool) -> None:
+    def _add(self, node: Node, *, is_beyond_limits: bool) -> None:
         value, kind = node.value, type(node.value)
         if kind is FunctionType and value.__globals__.get("__name__") in own_names:
             node.tables = places.tables_of(value)
@@ -267,12 +374,8 @@ class Snapshot:
         elif kind.__module__ not in own_names and (inner := _wrapped_by(value)):
             node.tables = {ATTRIBUTE: {"__wrapped__": inner}}  # the rest is a library's cache
             self.opaque.append(node)
-        elif (
-            (is_full and not callable(value))
-            or _is_long(value)
-            or not places.is_plain(kind, own_names)
-        ):
-            node.checksum = _checksum_of(value)
+        elif is_beyond_limits or _is_long(value) or not places.is_plain(kind, own_names):
+            self._unread.append(node)
             self.opaque.append(node)
         else:
             node.tables = places.tables_of(value)
@@ -314,40 +417,44 @@ def current() -> dict[str, Snapshot]:
     return {name: snapshot for name in [*own_names] if (snapshot := snapshot_of(name))}
 
 
-def altered_ids(compared: Collection[Snapshot], *, is_quick: bool = False) -> set[int]:
-    """Return the ids of the objects that were changed, and can only be replaced as a whole."""
-    found = {
-        id(node.value)
-        for snapshot in compared
-        for node in (snapshot.small if is_quick else snapshot.opaque)
-        if node.is_altered()
-    }
-    found.update(k.id for snapshot in compared for k in snapshot.dicts if _is_long(k.value))
-    count = 0
-    while count != len(found):
-        count = len(found)
-        frozen = (
-            k for snapshot in compared for k in snapshot.holders if places.is_frozen(k.value)
-        )
-        found |= {id(node.value) for node in frozen if any(node.changes(found))}
-    return found
+def altered_ids(
+    compared: Collection[Snapshot], *, is_quick: bool = False, readings: Readings | None = None
+) -> set[int]:
+    """Return the ids of the objects that were changed, and can only be replaced as a whole.
+
+    A quick search reads only small objects. `readings` receives the new checksums.
+    """
+    readings = {} if readings is None else readings
+    altered: set[int] = set()
+    for snapshot in compared:
+        with_checksums = snapshot.small if is_quick else snapshot.opaque
+        altered.update(id(node.value) for node in with_checksums if node.is_altered(readings))
+        altered.update(node.id for node in snapshot.dicts if _is_long(node.value))
+    if not altered:
+        return altered
+    # A tuple cannot get a new item, so it is altered with that item, and so is one around it.
+    holders = chain.from_iterable(snapshot.holders for snapshot in compared)
+    frozen = [node for node in holders if places.is_frozen(node.value)]
+    while more := {node.id for node in frozen if any(node.changes(altered))} - altered:
+        altered |= more
+    return altered
 
 
 def changes_in(
     compared: Collection[Snapshot], altered: Collection[int] = (), *, is_quick: bool = False
 ) -> list[Change]:
     """Return what differs from these snapshots. A quick search leaves out functions."""
-    return [
-        change
-        for snapshot in compared
-        for node in (
-            snapshot.holders + snapshot.functions
-            if altered
-            else snapshot.suspects(is_quick=is_quick)
-        )
-        if not places.is_frozen(node.value) and id(node.value) not in altered
-        for change in node.changes(altered)
-    ]
+    changes: list[Change] = []
+    for snapshot in compared:
+        if altered:  # any node may hold one of these objects
+            suspects = snapshot.holders + snapshot.functions
+        else:
+            suspects = snapshot.suspects(is_quick=is_quick)
+        for node in suspects:
+            value = node.value
+            if not places.is_frozen(value) and id(value) not in altered:
+                changes += node.changes(altered)
+    return changes
 
 
 def count_as_imported(module: str, names: Collection[str]) -> None:
@@ -436,10 +543,25 @@ def _is_long(value: Any) -> bool:  # noqa: ANN401 - any object
     return is_container and places.base_of(value).__len__(value) > ITEMS_MAX
 
 
-def _checksum_of(value: object) -> Any:  # noqa: ANN401 - its class is imported late
-    from parallelz.system.imports.checksums import Checksum  # pickle is slow to import
-
-    return Checksum(value)
+def _may_be_kept(value: object, bytes_max: int) -> bool:
+    """Return whether a value is small with all its parts, and has no file. Code is free."""
+    seen: set[int] = set()
+    level: list[Any] = [value]
+    while level:
+        parts = []
+        for each in level:
+            kind = type(each)
+            if id(each) in seen or issubclass(kind, _CODE):
+                continue
+            seen.add(id(each))
+            parts.append(each)
+            bytes_max -= sys.getsizeof(each, 0)
+            shape = each.shape if hasattr(kind, "shape") else None
+            is_large_array = isinstance(shape, tuple) and 8 * math.prod(shape) > KEPT_BYTES_MAX
+            if bytes_max < 0 or is_large_array or hasattr(kind, "close"):
+                return False
+        level = gc.get_referents(*parts)
+    return True
 
 
 def _are_identical(now: Collection[object], before: Collection[object]) -> bool:
