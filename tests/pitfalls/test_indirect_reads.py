@@ -36,14 +36,6 @@ class Model:
 class Child(Model):
     def weigh(self): return super().weigh()
 
-class Options:
-    level = 1
-    def __init__(self): self.values = {}
-    def load(self): self.values.update(rate=2)
-    def get(self): return self.values.setdefault("rate", self.level)
-
-options = Options()
-
 class Callable:
     def __call__(self): return config.rate
 
@@ -149,11 +141,6 @@ def test_code_that_only_the_program_runs_does_not_count(warnings_of, script):
 def test_the_attributes_of_an_objects_class_count(warnings_of):
     (text,) = warnings_of("models.Model.mass = threading.Lock(); f = lambda _: model.weigh()")
     assert "own_lab.models.Model.mass, but" in text
-
-
-def test_what_both_the_program_and_tasks_may_fill_is_warned_of(warnings_of):
-    (text,) = warnings_of("models.options.load(); f = lambda _: models.options.get()")
-    assert "changed own_lab.models.options.values, but" in text
 
 
 @pytest.mark.parametrize(

@@ -11,18 +11,18 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import pairwise
-from types import CellType, FunctionType, ModuleType
+from types import ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.ids import Digest
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value import inherited
-from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import instructions
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.inspection import goes_by_value
 from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.module_state.reads import ModuleValue
+from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.modules.script import cells
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING
@@ -76,17 +76,9 @@ class ModuleVariables:
 
     def __init__(self, names: EngineNames) -> None:
         self.watches: LRU[Digest, list[Watch]] = LRU(DEFINITIONS_MAX)
-        self._names = names
-        self._sent: LRU[int, FunctionType] = LRU(DEFINITIONS_MAX)  # by the id of the code
-        self._large: dict[tuple[int, int], bool] = {}  # see `_is_altered`
-
-    def on_engines(self) -> Code:
-        """Return the code that was sent, and so may have set variables there."""
-        called = self._names.called
-        modules = [vars(sys.modules[name]) for name in snapshots.current()] if called else []
-        named = (names[name] for names in modules for name in called & names.keys())
-        in_cells = (each for each in named if type(each) is FunctionType)
-        return Code([*self._sent.values(), *in_cells], self._names.assigned_members)
+        self._direct = names.direct_code
+        self._sent = SentCode()  # also that of balanced calls
+        self._large: dict[tuple[object, int], bool] = {}  # see `_is_altered`
 
     def check(
         self, function: Callable[..., object], digest: Digest, values: list[ModuleValue]
@@ -94,7 +86,7 @@ class ModuleVariables:
         """Yield a warning if `values`, which a function reads, are different on engines."""
         self.watches.pop(digest, None)
         if snapshots.own_names:
-            self._note_sent(function, values)
+            self._sent.add(function, values)
         values = [k for k in values if is_own(k.module) and (k.is_imported or _importing(k))]
         watches = {
             (module, name): Watch(module, name, _mark_of(value), len(cells()))
@@ -103,30 +95,16 @@ class ModuleVariables:
         }
         if watched := [each for each in watches.values() if not each.has_changed()]:
             self.watches.put(digest, watched[:WATCHED_COUNT_MAX])
-        there, changed = self.on_engines(), []
+        on_engines = Code([*self._sent.functions(), *self._direct.functions()])
+        changed = []
         for each in values:
             changes = (k for k in self._changes_of(each) if not k.is_by_import)
-            change = next((k for k in changes if not there.sets(k)), None)
+            unassigned = (k for k in changes if not self._direct.assigns(k))
+            change = next((k for k in unassigned if not on_engines.writers_of(k)), None)
             if change and not inherited.has_variable(*each[:3]):
                 changed.append((each, change))
         if changed:
             yield _warning(name_of(function), changed)
-
-    def _note_sent(self, function: object, values: list[ModuleValue]) -> None:
-        found = [*walk(function), *(each.value for each in values)]
-        words = Code(k for k in found if type(k) is FunctionType).by_word.keys() | ["__init__"]
-        kinds: set[Any] = {
-            each if issubclass(type(each), type) else type(each) for each in found
-        }
-        for kind in (k for each in kinds for k in each.__mro__ if is_own(k.__module__)):
-            found += (vars(kind)[name] for name in words & vars(kind).keys())
-        for each in walk(tuple(found), is_carried=True):
-            if type(each) is FunctionType and is_own(each.__module__):
-                # A copy, because the function itself may keep large data alive.
-                code = each.__code__
-                empty = tuple(CellType() for _ in code.co_freevars)
-                bare = FunctionType(code, each.__globals__, closure=empty)
-                self._sent.put(id(code), each if snapshots.node_of(each) else bare)
 
     def _changes_of(self, read: ModuleValue) -> Iterator[Change]:
         """Yield the changes of a variable, and of the objects in it."""
@@ -141,16 +119,17 @@ class ModuleVariables:
         old, inside = node.at_import(place), snapshots.nodes_in(value)
         if node.snapshot.before is None and not classes:
             old = _literals_of(node).get(name, old)
-        if not places.is_same(old, value) or any(map(self._is_altered, inside)):
+        readings: snapshots.Readings = {}
+        if not places.is_same(old, value) or any(self._is_altered(k, readings) for k in inside):
             yield Change(node, place, value)
         for inner in inside:
             yield from () if inner.checksum else inner.changes()
 
-    def _is_altered(self, node: Node) -> bool:
+    def _is_altered(self, node: Node, readings: snapshots.Readings) -> bool:
         """Compare the checksum of an object; of a large one, only once in each cell."""
         if not node.checksum or node.checksum.nbytes <= snapshots.QUICK_BYTES_MAX:
-            return node.is_altered()
-        if (key := (id(node), len(cells()))) not in self._large:
+            return node.is_altered(readings)
+        if (key := (node.checksum, len(cells()))) not in self._large:
             self._large[key] = node.is_altered()
         return self._large[key]
 

@@ -3,50 +3,19 @@
 import os
 import subprocess
 import sys
-import warnings
 from textwrap import dedent
 from types import SimpleNamespace
 
+import helpers_module_scripts
 import pytest
 
-import parallelz
 from parallelz.client.wire.outgoing import module_changes, module_data_notice
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
+run = helpers_module_scripts.run
+
 TIMEOUT_S = 120
-
-
-@pytest.fixture
-def run(cluster, cluster_profile_dir, tmp_path, monkeypatch):
-    """Return a function that runs a script beside some modules, and returns its warnings."""
-    monkeypatch.syspath_prepend(tmp_path)
-    names, rc = [], parallelz.Client(profile_dir=cluster_profile_dir)
-
-    def each(f, **options):
-        return parallelz.map(f, [1, 2], progress=False, **options)
-
-    def same(f, **options):
-        assert each(f, **options) == [f(1), f(2)]
-
-    def run(script, **modules):
-        for name, text in modules.items():
-            (tmp_path / f"{name}.py").write_text(dedent(text))
-        names.extend(modules)
-        script = f"import {names[0]}\n{dedent(script)}"
-        monkeypatch.setattr(sys.modules["__main__"], "_ih", [script], raising=False)
-        main = {"__name__": "__main__", "each": each, "same": same, "folder": tmp_path}
-        with parallelz.using(rc), warnings.catch_warnings(record=True) as seen:
-            warnings.filters[:] = [each for each in warnings.filters if each[0] == "ignore"]
-            warnings.simplefilter("ignore", ResourceWarning)  # about other tests' garbage
-            warnings.simplefilter("always", append=True)
-            exec(script, main | {"rc": rc})
-        return [str(each.message) for each in seen]
-
-    yield run
-    rc.close()
-    for name in names:
-        sys.modules.pop(name, None)
 
 
 SETTINGS = """
@@ -108,162 +77,6 @@ SETTINGS = """
 )
 def test_a_change_travels(run, change):
     assert run(f"same(lab.force)\n{change}\nsame(lab.run)", lab=SETTINGS) == []
-
-
-SETTERS = """
-class Settings:
-    def __init__(self): vars(self).update(_values={"on": False}, _on=False)
-class ByItem(Settings):
-    def __getitem__(self, key): return self._values[key]
-    def __setitem__(self, key, value): self._values[key] = value
-class ByAttribute(Settings):
-    def __getattr__(self, key): return self._values.get(key)
-    def __setattr__(self, key, value): self._values[key] = value
-class ByProperty(Settings):
-    @property
-    def on(self): return self._on
-    @on.setter
-    def on(self, value): self._on = value
-items, attributes, properties = ByItem(), ByAttribute(), ByProperty()
-"""
-SWITCHES = ["items['on']", "attributes.on", "properties.on"]
-
-
-@pytest.mark.parametrize("switch", SWITCHES)
-def test_a_change_by_a_setter_travels_if_tasks_only_read(run, switch):
-    lab = f"{SETTERS}def run(x): return {switch}"
-    assert run(f"lab.{switch} = True; same(lab.run)", lab=lab) == []
-
-
-SET_UP = """
-import os, sqlite3, sys, threading, types
-k = 1
-def prepare(): sys.__dict__.setdefault("prepared_modules", []).append(__file__)
-def run(x):
-    return set_up(), k * x, sys.__dict__.get("prepared_modules", []).count(__file__)
-"""
-
-ONCE = {
-    "global": """
-        first = True
-        def set_up():
-            global first
-            if first: prepare(); first = False""",
-    "object": """
-        class Backend:
-            def __init__(self): self.state = None
-            def start(self):
-                if self.state != "up": prepare(); self.state = "up"
-        backend = Backend()
-        def set_up(): backend.start()""",
-    "class": """
-        class Backend:
-            is_up = False
-            def __init__(self):
-                if not self.is_up: prepare(); type(self).is_up = True
-        def set_up(): Backend()""",
-    "dict": """
-        state = {"count": 0}
-        def set_up():
-            if not state["count"]: prepare(); state["count"] = 1""",
-    "closure": """
-        def once(f):
-            done = False
-            def call():
-                nonlocal done
-                if not done: f(); done = True
-            return call
-        set_up = once(prepare)""",
-    "function": """
-        def set_up():
-            if not hasattr(set_up, "done"): prepare(); set_up.done = True""",
-    "default": """
-        def set_up(done=[]):
-            if not done: prepare(); done.append(1)""",
-    "helper": """
-        state = types.SimpleNamespace(done=False)
-        def mark(it): it.done = True
-        def set_up():
-            if not state.done: prepare(); mark(state)""",
-    "dict in a helper": """
-        state = {}
-        def once(table, key, f):
-            if key not in table: f(); table[key] = True
-        def set_up(): once(state, "library", prepare)""",
-    "computed name": """
-        done = False
-        def start_it():
-            global done
-            if not done: prepare(); done = True
-        def set_up(name="it"): globals()["start_" + name]()""",
-    "process id": """
-        local = threading.local()
-        def set_up():
-            if not hasattr(local, "pid"): local.pid = os.getpid()
-            return local.pid == os.getpid()""",
-    "singleton": """
-        class Backend:
-            def __init__(self): prepare()
-        backend = None
-        def set_up():
-            global backend
-            backend = backend or Backend()""",
-    "cached property": """
-        import functools
-        class Backend:
-            @functools.cached_property
-            def pid(self): return os.getpid()
-        backend = Backend()
-        def set_up(): return backend.pid == os.getpid()""",
-    "list": """
-        done, steps = False, []
-        def fill(into): into.append(1)
-        def set_up():
-            global done
-            if not done: fill(steps); done = True
-            return steps""",
-}
-
-
-@pytest.mark.parametrize("kind", ONCE)
-def test_workers_do_their_own_one_time_set_up(run, kind):
-    script = "lab.run(0); lab.k = 2; same(lab.run); same(lab.run)"
-    assert run(script, lab=SET_UP + dedent(ONCE[kind])) == []
-
-
-def test_a_new_object_that_is_set_up_stays_in_the_program(run):
-    library = """
-        class Library:
-            is_ready = False
-            def start(self):
-                if not self.is_ready: prepare(); self.is_ready = True
-        library = Library()
-        def set_up(): library.start()
-    """
-    script = "lab.library = lab.Library(); lab.run(0); same(lab.run)"
-    (warning,) = run(script, lab=SET_UP + dedent(library))
-    assert "lab.library" in warning
-    assert "Library.is_ready" in warning
-
-
-@pytest.mark.parametrize("switch", SWITCHES)
-def test_workers_set_a_flag_behind_a_setter_themselves(run, switch):
-    set_up = f"def set_up():\n    if not {switch}: prepare(); {switch} = True"
-    script = "lab.run(0); assert each(lab.run) == [(None, 1, 1), (None, 2, 1)]"
-    run(script, lab=SET_UP + SETTERS + set_up)
-
-
-@pytest.mark.parametrize("switch", SWITCHES)
-@pytest.mark.parametrize(
-    "call",
-    [
-        "rc.add_initializer(lab.reset)",
-        'rc[:].execute("import lab; lab.{} = False", block=True)',
-    ],
-)
-def test_what_engines_have_set_by_a_setter_wins(run, switch, call):
-    lab = f"{SETTERS}def run(x): return {switch}\ndef reset(): {switch} = False"
-    run(f"{call.format(switch)}; lab.{switch} = True; assert not any(each(lab.run))", lab=lab)
 
 
 PLAIN = """

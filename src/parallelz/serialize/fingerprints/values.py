@@ -31,6 +31,7 @@ from parallelz.serialize.by_value.type_forms import values_of
 from parallelz.serialize.by_value.walk import PARTS_OF
 from parallelz.serialize.conditions import dependent
 from parallelz.serialize.modules.uploads import Upload
+from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
 from parallelz.serialize.reducers.arrays import array_type
@@ -259,6 +260,19 @@ class ValueHasher:
                 ) from error
             parts = [kind.__name__]
         self._add_items("object", parts)
+        if kind in (MethodType, BuiltinFunctionType) and by_name(value):
+            self._add_owner(value)
+
+    def _add_owner(self, method: Any) -> None:  # noqa: ANN401 - a bound method
+        """Add the user's object behind an exported method, as after ``cut = _default.cut``."""
+        if not is_own(type(method.__self__).__module__):
+            return  # the version of its package stands for it
+        was_lenient = self._is_lenient
+        self._is_lenient = True  # each engine's import creates it, even with a lock
+        try:
+            self._add_items("owner", [method.__self__, getattr(method, "__func__", None)])
+        finally:
+            self._is_lenient = was_lenient
 
     def _check(self, value: Any) -> None:  # noqa: ANN401 - any object
         """Note or refuse an object that stands for something outside of it."""

@@ -1,15 +1,17 @@
 """Tells which functions may have made a change to a module.
 
-This reads code, because no comparison shows an assignment of the value that a variable has
-already, or one that a task has yet to make.
+This reads code, because no comparison shows an assignment that a task has yet to make, or one
+of the value that a variable has already. Each comment names the program that needs a guess,
+and tests/process/usage/test_set_ups_in_modules.py runs these programs.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from functools import cached_property
 from types import CellType, FunctionType, ModuleType
+from typing import Any
 
 from parallelz.serialize.bytecode import GLOBAL, facts_of
 from parallelz.serialize.module_state.reads import attributes_of, values_of
@@ -17,204 +19,249 @@ from parallelz.system.imports import places
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
 from parallelz.system.imports.snapshots import Change
 
+BY_COMPUTED_NAME = frozenset(["setattr", "__setattr__", "globals", "vars", "__dict__"])
+"""With these words, code can assign a variable or an attribute without naming it."""
+
 _CONSTRUCTORS = ("__init__", "__post_init__")
-_BY_COMPUTED_NAME = frozenset(["setattr", "__setattr__", "globals", "vars", "__dict__"])
 _ADDING = frozenset(["add", "append", "setdefault", "update"])
+_COMPUTED_KEY = ("", "")  # stands for ``a[k] = ...`` in `Facts.assignments`
 
 
 class Code:
-    """Some of the user's functions, and the attributes and keys that other code assigns."""
+    """Some of the user's functions, such as those that the tasks of a map may call."""
 
-    def __init__(
-        self, functions: Iterable[FunctionType], assigned: Container[tuple[str, str]] = ()
-    ) -> None:
-        self._assigned = assigned
+    def __init__(self, functions: Iterable[FunctionType]) -> None:
         self.functions = [*functions]
 
     @cached_property
     def by_word(self) -> dict[str, list[FunctionType]]:
         """The functions by the names and strings in them."""
-        found = defaultdict(list)
+        by_word = defaultdict(list)
         for function in self.functions:
             facts = facts_of(function.__code__)
             for word in facts.words | facts.texts:
-                found[word].append(function)
-        return dict(found)
+                by_word[word].append(function)
+        return dict(by_word)
 
     @cached_property
     def _by_value(self) -> dict[int, list[FunctionType]]:
-        found = defaultdict(list)
+        """The functions by the ids of their variables' values, and of their cells."""
+        by_value = defaultdict(list)
         for function in self.functions:
-            for value in (*_variables_of(function).values(), *(function.__closure__ or ())):
-                found[id(value)].append(function)
-        return dict(found)
+            cells = function.__closure__ or ()
+            for value in (*_variables_of(function).values(), *cells):
+                by_value[id(value)].append(function)
+        return dict(by_value)
 
     def users_of(self, change: Change) -> list[FunctionType]:
         """Return the functions that name a changed place, or the object that has it."""
         holder = change.node.value
-        named = self.by_word.get(change.names[-1], [])
+        naming = self.by_word.get(change.names[-1], [])
         if issubclass(type(holder), ModuleType | type):
-            return named
-        return [*dict.fromkeys([*named, *self._by_value.get(id(holder), ())])]
+            return naming  # ``config.N`` does not use ``config.log``
+        holding = self._by_value.get(id(holder), [])  # as in ``def set_up(done=[])``
+        return [*dict.fromkeys(naming + holding)]
+
+    def reads(self, change: Change) -> bool:
+        """Return whether the code may read what has changed."""
+        if self.users_of(change):
+            return True
+        # Naming a class reads none of its attributes, but ``Model()`` runs ``Model.__init__``.
+        is_in_class = issubclass(type(change.node.value), type)
+        if is_in_class and not change.names[-1].endswith("__"):
+            return False
+        return change.names[0] in self.by_word  # as in ``solve(**vars(config.options))``
 
     def writers_of(self, change: Change) -> list[FunctionType]:
         """Return the functions that assign a place, or fill the container that has it."""
-        holder, users = change.node.value, self.users_of(change)
-        found = [each for each in users if _writes(each, change)]
-        found = [each for each in found if not self._is_unused_setter(each, change)]
-        tables = (vars(base) for base in type(holder).__mro__)
-        lazy = (table.get(change.names[-1]) for table in tables if change.old is Absent)
-        found += (
-            k.func for k in lazy if type(k) is cached_property and k.func in self.functions
-        )
-        if change.place[0] == ITEM and change.value is True:  # as by ``mark(done, name)``
-            called = (k for each in users for k in _variables_of(each).values())
-            helpers = (k for k in called if type(k) is FunctionType and k in self.functions)
-            found += (k for k in helpers if _may_set_flag(k, change.place[1]))
-        return found
+        users = self.users_of(change)
+        writers = [user for user in users if _writes(user, change)]
+        writers = [writer for writer in writers if not self._is_unused_setter(writer, change)]
+        return writers + self._cached_properties_of(change) + self._flag_helpers(users, change)
+
+    def _cached_properties_of(self, change: Change) -> list[FunctionType]:
+        """Return the method behind ``backend.pid``, if that is a `cached_property`."""
+        member = _member_of(change.node.value, change.names[-1])
+        if type(member) is cached_property and member.func in self.functions:
+            return [member.func]
+        return []
+
+    def _flag_helpers(self, users: list[FunctionType], change: Change) -> list[FunctionType]:
+        """Return the helpers in calls like ``once(state, "library")``, which set a flag."""
+        if change.value is not True:
+            return []
+        named = (value for user in users for value in _variables_of(user).values())
+        helpers = (value for value in named if type(value) is FunctionType)
+        return [helper for helper in helpers if _may_set_flag(helper, change.place[1])]
 
     def _is_unused_setter(self, function: FunctionType, change: Change) -> bool:
         """Return whether only an assignment calls a method, and the code has none that would.
 
-        Code that merely reads an object reaches its setters, too.
+        Tasks that merely read ``settings["on"]`` seem to reach ``__setitem__``, too.
         """
-        name, holder = function.__name__, change.node.value
-        members = (vars(base).get(name) for base in type(holder).__mro__)
-        if any(type(each) is property and each.fset is function for each in members):
-            key = name
-        elif name in ("__setattr__", "__setitem__") and issubclass(type(holder), dict):
-            key = change.place[1]
-        else:
+        name = function.__name__
+        member = _member_of(change.node.value, name)
+        if name in ("__setattr__", "__setitem__"):
+            name = change.place[1]
+        elif type(member) is not property or member.fset is not function:
             return False
-        is_item = name == "__setitem__"
-        keys = {key, ""} if is_item else {key}
-        words = {name, "setdefault", "update"} if is_item else {"setattr", "__setattr__"}
-        others = (facts_of(each.__code__) for each in self.functions if each is not function)
-        return not any(
-            facts.words & words or keys & {assigned for _, assigned in facts.assignments}
-            for facts in others
-        )
+        for caller in self.functions:
+            assignments = facts_of(caller.__code__).assignments
+            if any(assigned == name for _, assigned in assignments):
+                return False
+        return True
+
+    def may_set(self, change: Change) -> bool:
+        """Return whether a function may set a place, also by a name or key that it computes."""
+        if self.writers_of(change):
+            return True
+        if change.place[0] not in (ATTRIBUTE, FIELD):  # as in ``options.update(values)``
+            return any(_fills(user, change) for user in self.users_of(change))
+        setters = (each for word in BY_COMPUTED_NAME for each in self.by_word.get(word, ()))
+        return any(_has_holder(setter, change) for setter in setters)
 
     def set_up_flag_of(self, obj: object) -> str:
-        """Return a true attribute of an object that one of its methods both tests and sets."""
+        """Return a true attribute of an object that one of its methods both tests and sets.
+
+        After ``lab.library = Library()``, a copy with ``is_ready`` would never call `start`.
+        """
         for name, value in attributes_of(obj).items():
-            for each in self.by_word.get(name, ()) if value is True else ():
-                facts = facts_of(each.__code__)
+            if value is not True:
+                continue
+            for function in self.by_word.get(name, ()):
+                facts = facts_of(function.__code__)
                 is_guard = ("self", name) in facts.assignments and name in facts.read_attributes
-                if is_guard and each.__name__ not in _CONSTRUCTORS and _is_method(each, obj):
+                if is_guard and _changes_existing(function, obj):
                     return name
         return ""
 
-    def sets(self, change: Change) -> bool:
-        """Return whether the code assigns a place, or fills the container that has it."""
-        owners = [*change.module.split("."), *change.names]
-        is_assigned = any((owner, change.place[1]) in self._assigned for owner in owners)
-        return is_assigned or bool(self.writers_of(change))
 
-    def may_set(self, change: Change) -> bool:
-        """Return whether a function may set a place whose name or key it computes."""
-        if self._may_call_setter(change):
+def reads_variable(function: FunctionType, change: Change) -> bool:
+    """Return whether a function reads the variable or attribute that has changed."""
+    facts = facts_of(function.__code__)
+    return change.names[-1] in facts.read | facts.read_attributes
+
+
+def _writes(function: FunctionType, change: Change) -> bool:
+    """Return whether a function assigns a place, or fills the container that has it."""
+    kind, key = change.place
+    facts = facts_of(function.__code__)
+    if type(change.node.value) is CellType:  # ``nonlocal done`` in a decorator
+        return _assigns_cell(function, change.node.value)
+    for owner, name in facts.assignments:
+        if places.is_same(name, key) and _may_be_holder(owner, function, change):
             return True
-        if change.place[0] not in (ATTRIBUTE, FIELD):
-            return any(_mutates(each, change) for each in self.users_of(change))
-        holder = change.node.value
-        return any(
-            each.__globals__ is places.attributes_of(holder)
-            or each in self._by_value.get(id(holder), ())
-            or _is_method(each, holder)
-            or [change.module, *change.names][-2] in facts_of(each.__code__).words
-            for word in _BY_COMPUTED_NAME
-            for each in self.by_word.get(word, ())
-        )
-
-    def _may_call_setter(self, change: Change) -> bool:
-        """Return whether ``a.k = 1`` in the code may end in ``a._k`` or ``a._values["k"]``."""
-        kind, key = change.place
-        if type(key) is not str:
-            return False
-        targets = {(owner, key.lstrip("_")) for owner in change.names[:-1]}
-        users = self.by_word.get(key, ()) if kind == ITEM else ()
-        return any(each in self._assigned for each in targets) or any(
-            targets & facts_of(each.__code__).assignments for each in users
-        )
+    if change.value is change.old:  # a memo that has grown too long to compare by its keys
+        return _changes_in_place(function, change.value, change)
+    if kind in (ATTRIBUTE, FIELD):  # ``setattr(state, "done", True)``
+        is_named_flag = change.value is True and key in facts.texts
+        return is_named_flag and not facts.words.isdisjoint(BY_COMPUTED_NAME)
+    # ``memo[x] = y`` adds a key, and ``done[name] = True`` fills a blank. Tasks do both
+    # themselves. But ``options["dt"] = 2`` replaces a value, and is the program's setting.
+    is_setting = kind == ITEM and not is_blank(change.old)
+    return not is_setting and _fills(function, change)
 
 
 def is_blank(value: object) -> bool:
     """Return whether a value may mean that something has not been set up yet."""
-    is_simple = type(value) in (*places.ATOMS, tuple, list, dict, set)
-    return value is Absent or type(value) in (bool, object) or (is_simple and not value)
+    return value is Absent or value is None or type(value) is bool
 
 
-def _writes(function: FunctionType, change: Change) -> bool:
-    (kind, key), holder = change.place, change.node.value
-    facts = facts_of(function.__code__)
-    if type(holder) is CellType:
-        cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-        return any(cell is holder and name in facts.nonlocals for name, cell in cells)
-    if change.value is change.old and _changes_in_place(function, change.value, change):
-        return True
-    owners = [owner for owner, name in facts.assignments if name and places.is_same(name, key)]
-    if any(_may_be_holder(owner, function, change) for owner in owners):
-        return True
-    is_flag = change.value is True and key in facts.texts
-    if kind in (ATTRIBUTE, FIELD):
-        return is_flag and not facts.words.isdisjoint(_BY_COMPUTED_NAME)
-    is_entry = kind != ITEM or change.old is Absent or type(change.old) is bool
-    return (is_entry or change.old is None) and _mutates(function, change)
-
-
-def _may_set_flag(function: FunctionType, key: object) -> bool:
-    """Return whether a function may assign True to an item of one of its arguments."""
+def _assigns_cell(function: FunctionType, cell: CellType) -> bool:
     code = function.__code__
-    keys = {name for _, name in facts_of(code).assignments}
-    has_true = any(each is True for each in code.co_consts)
-    return has_true and code.co_argcount > 0 and not keys.isdisjoint([key, ""])
+    cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
+    return any(each is cell and name in facts_of(code).nonlocals for name, each in cells)
 
 
 def _may_be_holder(owner: str, function: FunctionType, change: Change) -> bool:
     """Return whether `owner` in ``owner.name = ...`` may be the object that has changed."""
-    holder, variables = change.node.value, _variables_of(function)
-    if owner == GLOBAL:
+    holder = change.node.value
+    if owner == GLOBAL:  # two modules may each have a ``verbose``
         return function.__globals__ is places.attributes_of(holder)
     if owner == "self":
-        is_singleton = "__new__" in vars(type(holder))
-        is_new = function.__name__ in _CONSTRUCTORS and not is_singleton
-        return not (is_new or issubclass(type(holder), type)) and _is_method(function, holder)
+        return _changes_existing(function, holder)
+    variables = _variables_of(function)
     if owner in variables:
         return variables[owner] is holder
-    if type(holder) is ModuleType:
+    if type(holder) is ModuleType:  # after ``import state`` inside the function
         facts = facts_of(function.__code__)
-        is_imported = change.module in (*facts.imports, *facts.members)
-        return is_imported or owner in ("", change.module.rpartition(".")[2])
-    is_unset = change.old is None or type(change.value) is bool
-    return is_unset or owner in change.names or _is_method(function, holder)
+        return change.module in facts.imports or owner == change.module.rpartition(".")[2]
+    if _is_method(function, holder):  # ``type(self).count += 1``, or ``cls.state = "up"``
+        return True
+    if owner in change.names:  # ``lab.backend.state = "up"``
+        return True
+    # Any object may be passed to ``mark(it)``, so only a blank that is filled counts. Otherwise
+    # ``result.tol = tol`` would keep ``solver.tol`` from the workers.
+    return is_blank(change.old)
 
 
-def _mutates(function: FunctionType, change: Change) -> bool:
+def _changes_existing(function: FunctionType, holder: object) -> bool:
+    """Return whether ``self.name = ...`` in a function may change this object."""
+    if issubclass(type(holder), type):
+        return False  # ``self.mass = mass`` leaves ``Model.mass`` alone
+    is_singleton = "__new__" in vars(type(holder))  # ``Backend()`` initializes it again
+    if function.__name__ in _CONSTRUCTORS and not is_singleton:
+        return False  # ``Options()`` in a task leaves the module's own `Options` alone
+    return _is_method(function, holder)
+
+
+def _fills(function: FunctionType, change: Change) -> bool:
     """Return whether a function may change a container, other than by a constant key."""
-    facts, holder = facts_of(function.__code__), change.node.value
-    adds = ("", "") in facts.assignments or not facts.words.isdisjoint(_ADDING)
+    facts = facts_of(function.__code__)
+    holder = change.node.value
+    adds = _COMPUTED_KEY in facts.assignments or not facts.words.isdisjoint(_ADDING)
     if issubclass(type(holder), dict) and not adds:
-        return False
-    # A default argument, or a set under a local name.
-    is_local = type(holder) is set or id(holder) in map(id, function.__defaults__ or ())
-    return (adds and is_local) or _changes_in_place(function, holder, change)
+        return False  # ``options["item"] = x`` does not add the program's ``options["b"]``
+    # `Facts` do not follow local names: a default argument, or ``seen = _seen``.
+    is_default = any(default is holder for default in function.__defaults__ or ())
+    if adds and (is_default or type(holder) is set):
+        return True
+    return _changes_in_place(function, holder, change)
 
 
 def _changes_in_place(function: FunctionType, target: object, change: Change) -> bool:
     facts = facts_of(function.__code__)
-    names = {name for name, value in _variables_of(function).items() if value is target}
-    changed = facts.changed | facts.changed_cells | facts.changed_attributes
-    return not changed.isdisjoint([*names, change.names[-1]])
+    if change.names[-1] in facts.changed_attributes:  # ``self.loaded.append(name)``
+        return True
+    names = [name for name, value in _variables_of(function).items() if value is target]
+    return not (facts.changed | facts.changed_cells).isdisjoint(names)
+
+
+def _may_set_flag(function: FunctionType, key: object) -> bool:
+    """Return whether a function may assign True to an item with this key."""
+    code = function.__code__
+    assigned = {name for _, name in facts_of(code).assignments}
+    has_true = any(constant is True for constant in code.co_consts)
+    return has_true and not assigned.isdisjoint([key, ""])
+
+
+def _has_holder(function: FunctionType, change: Change) -> bool:
+    """Return whether a function can get at the object whose attribute has changed."""
+    holder = change.node.value
+    if function.__globals__ is places.attributes_of(holder):  # ``globals().update(values)``
+        return True
+    if _is_method(function, holder):  # ``setattr(self, name, value)``
+        return True
+    holder_name = [change.module.rpartition(".")[2], *change.names][-2]
+    return holder_name in facts_of(function.__code__).words  # ``setattr(config, name, value)``
 
 
 def _is_method(function: FunctionType, holder: object) -> bool:
-    kind = holder if issubclass(type(holder), type) else type(holder)
-    bases = type.mro(kind)  # type: ignore[arg-type]
+    kind: Any = holder if issubclass(type(holder), type) else type(holder)
+    bases = kind.__mro__
     return any(function.__qualname__.startswith(f"{base.__qualname__}.") for base in bases)
+
+
+def _member_of(holder: object, name: str) -> object:
+    """Return what an object's class defines under a name, without running any descriptor."""
+    for base in type(holder).__mro__:
+        if name in vars(base):
+            return vars(base)[name]
+    return None
 
 
 def _variables_of(function: FunctionType) -> dict[str, object]:
     """Return the globals that a function names, its closure and its default arguments."""
-    names, read = function.__globals__, facts_of(function.__code__).global_names
-    return {name: names[name] for name in read if name in names} | values_of(function)
+    namespace = function.__globals__
+    names = facts_of(function.__code__).global_names
+    return {name: namespace[name] for name in names if name in namespace} | values_of(function)

@@ -6,27 +6,22 @@ import enum
 import io
 import pickle
 import sys
-from collections.abc import Collection, Iterable
 from types import FunctionType
 from typing import Any, NamedTuple
 
 from parallelz.ids import Digest
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.contents import Contents
-from parallelz.serialize.by_value.pickler import (
-    ByValuePickler,
-    PickledFunction,
-    pickled_functions,
-)
-from parallelz.serialize.functions.initializers import Nested, nested
-from parallelz.serialize.module_state.assignments import Code
+from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.reducers.table import is_copied_generator
 from parallelz.system.imports import places, snapshots
-from parallelz.system.imports.snapshots import Change, Path, Snapshot
+from parallelz.system.imports.snapshots import Path
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 State = dict[str, Digest]
 """The state of a program at one time: the digest of the edits to each changed module."""
+
+INCOMPLETE = "<incomplete>"
+"""A key in a `State` that lacks a value, because the program has dropped that since."""
 
 
 class Rank(enum.IntEnum):
@@ -34,7 +29,7 @@ class Rank(enum.IntEnum):
 
     OF_PROGRAM = 0
     OF_IMPORT = 1  # the engine's own import may have made it, too
-    CONTESTED = 2  # an initializer or direct call may have set this place
+    CONTESTED = 2  # an initializer or direct call may have set this place, so it is not written
 
 
 class Edit(NamedTuple):
@@ -73,62 +68,6 @@ class Patch(NamedTuple):
     words: list[str]
     written: list[str]
     lost_functions: list[str]
-
-
-class Packer:
-    """Pickles changes. Objects that an import has made go by their path, unless `altered`."""
-
-    def __init__(self, altered: Collection[int], modules: Collection[str], tasks: Code) -> None:
-        self._altered, self._modules, self.tasks = altered, modules, tasks
-        self._given: dict[Snapshot, set[int]] = {}
-
-    def dump(self, changes: Iterable[tuple[Change, Rank]]) -> Nested:
-        """Return pickled edits; raise any error if they would not work on an engine."""
-        edits = [Edit(k.node.path, k.place, k.value, k.label, rank) for k, rank in changes]
-        file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
-        pickler = _Pickler(file, buffers.append)
-        pickler.packer = self
-        functions: dict[FunctionType, PickledFunction] = {}
-        token = pickled_functions.set(functions)
-        try:
-            pickler.dump(edits)
-        finally:
-            pickled_functions.reset(token)
-        if names := [name for each in functions.values() for name in each.unpicklable]:
-            raise TypeError(f"it uses {names[0]}, which cannot be pickled")
-        return nested(payload.lay_out(file.getvalue(), buffers))
-
-    def path_of(self, value: object) -> Path | None:
-        """Return where an engine finds its own version of an object, if it has one."""
-        node = snapshots.node_of(value)
-        if node is None or id(value) in self._altered or node.path[0] not in self._modules:
-            return None
-        if type(value).__hash__ not in (None, object.__hash__):  # it may be a key in a path
-            return None
-        snapshot = node.snapshot
-        if snapshot not in self._given:  # what the import has merely taken from other modules
-            given = Contents([each.value for each in snapshot.before or ()])
-            self._given[snapshot] = {*given.members, *map(id, given.opaque)}
-        is_current = snapshot is snapshots.snapshot_of(node.path[0])
-        return node.path if is_current and id(value) not in self._given[snapshot] else None
-
-
-class _Pickler(ByValuePickler):
-    packer: Packer
-
-    def persistent_id(self, obj: object) -> Path | None:
-        return None if type(obj) in places.ATOMS else self.packer.path_of(obj)
-
-    def reducer_override(self, obj: object) -> object:
-        if is_copied_generator(obj):
-            raise TypeError("all workers would draw the same random numbers")
-        if type(getattr(type(obj), "__del__", None)) is FunctionType:
-            raise TypeError(f"each copy would run {type(obj).__name__}.__del__")
-        if flag := self.packer.tasks.set_up_flag_of(obj):
-            raise TypeError(
-                f"workers might skip a set-up, since {type(obj).__name__}.{flag} is set"
-            )
-        return super().reducer_override(obj)
 
 
 class _Unpickler(pickle.Unpickler):

@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from parallelz.ids import Digest
 from parallelz.serialize.module_state.patch import (
+    INCOMPLETE,
     Edit,
     Patch,
     Rank,
@@ -177,18 +178,26 @@ class ModuleState:
     def _place(self, name: str, digest: Digest) -> None:
         written: list[_Written] = []
         self._placed[name] = (digest, written)
+        altered = self._altered_among(self._loaded[digest])
         for holder, edit in self._loaded[digest]:
             old = places.read(holder, edit.place)
-            if not is_same(old, edit.value) and self._may_replace(holder, edit, old):
+            if not is_same(old, edit.value) and self._may_replace(holder, edit, old, altered):
                 written.append(_Written(holder, edit.place, old, edit.value))
                 places.write(holder, edit.place, edit.value)
 
-    def _may_replace(self, holder: object, edit: Edit, old: Any) -> bool:  # noqa: ANN401
+    def _altered_among(self, edits: list[tuple[object, Edit]]) -> set[int]:
+        """Return the ids of the values to replace that this engine has changed in place."""
+        readings: snapshots.Readings = {}
+        values = (places.read(holder, edit.place) for holder, edit in edits)
+        nodes = filter(None, map(snapshots.node_of, values))
+        return {node.id for node in nodes if node.is_altered(readings)}
+
+    def _may_replace(self, holder: object, edit: Edit, old: Any, altered: set[int]) -> bool:  # noqa: ANN401
         """Return whether the engine has no value of its own in a place; warn if in doubt."""
         if edit.place == ALL and issubclass(type(holder), dict):
             return True  # only the order
         node, inner = snapshots.node_of(holder), snapshots.node_of(old)
-        is_own = (id(holder), edit.place) in self._own or bool(inner and inner.is_altered())
+        is_own = (id(holder), edit.place) in self._own or id(old) in altered
         if edit.rank == Rank.OF_IMPORT:
             if edit.place == ALL:
                 return not is_own and len(old) != len(edit.value)
@@ -223,7 +232,8 @@ class ModuleState:
         """Check a module whose import here may not have matched the program's."""
         self._compared.add(name)
         state = patch.states.get(name)
-        if state == self._imported_at.get(sys.modules[name], {}):
+        is_incomplete = state is not None and INCOMPLETE in state
+        if state == self._imported_at.get(sys.modules[name], {}) and not is_incomplete:
             return
         changed = [f"{each.label}." for each in (self._own | self._left).values()]
         labels = [
@@ -233,11 +243,18 @@ class ModuleState:
             if digest_of_variable(name, variable) != digest
         ]
         if labels:
-            remedy = (
-                f"If you have changed it, import parallelz before {name}, so that it notices"
-                if state is None
-                else f"They imported {name} with other settings; restart them"
-            )
+            if state is None:
+                remedy = (
+                    f"If you have changed it, import parallelz before {name}, so that it"
+                    " notices"
+                )
+            elif is_incomplete:
+                remedy = (
+                    f"Your program has dropped large data from which it built {name}. Keep that"
+                    " data in its module"
+                )
+            else:
+                remedy = f"They imported {name} with other settings; restart them"
             self._warn(
                 f"workers have another value of {', '.join(labels)} than your program. {remedy}"
             )

@@ -24,6 +24,7 @@ from parallelz.serialize.by_value.writers import (
 )
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
+from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.payload import BOUND, Call
@@ -78,9 +79,8 @@ class EngineNames:
         The names of variables, attributes and modules in all code that it has run on engines
         directly, and those to which that code may assign. Clearing engines does not reset
         modules, so these stay.
-    assigned_members, called
-        The owners and members that its cells and pushes assign, as in ``config.N = 5``, and
-        the names that its cells call.
+    direct_code
+        Its initializers, direct calls, cells and pushes, which may set variables of modules.
     words_of_cells
         Those of the latest cells, until the linter has taken them.
     """
@@ -92,8 +92,7 @@ class EngineNames:
         self._latest: object = None  # the code whose words were noted last
         self.mentioned: set[str] = set()
         self.written: set[str] = set()
-        self.called: set[str] = set()
-        self.assigned_members: set[tuple[str, str]] = set()
+        self.direct_code = SentCode()
         self.words_of_cells: set[str] = set()
 
     def is_set(self, name: str) -> bool:
@@ -117,8 +116,8 @@ class EngineNames:
         words = _WORD.findall(text)
         self.mentioned.update(words)
         self.written.update(words)
-        self.called.update(re.findall(r"\b(\w+)\(", text))
-        self.assigned_members.update(_TARGET.findall(text))
+        self.direct_code.called.update(re.findall(r"\b(\w+)\(", text))
+        self.direct_code.assigned.update(_TARGET.findall(text))
         self.words_of_cells.update(words)
 
     def _note_words(self, function: FunctionType) -> None:
@@ -149,6 +148,7 @@ class EngineNames:
 
     def note_call(self, function: object, call: Call, *, is_persistent: bool = False) -> None:
         """Record that all engines of a view make this call."""
+        self.direct_code.add_call(function)
         while type(function) is partial:
             function = function.func
         if type(function) is not FunctionType:

@@ -248,7 +248,7 @@ class _StillInPlace:
 
     def __call__(self) -> object:
         holder = self._node.value
-        value = Gone if holder is Gone else places.read(holder, self._place)
+        value: Any = Gone if holder is Gone else places.read(holder, self._place)
         if self._place == ALL and value is not Gone:
             value = value[: self._length]  # the program may have appended more
         if value is Gone or self._identity_of(value) != self._identity:

@@ -1,58 +1,55 @@
-"""Decides which changes to the user's modules travel with one call of `parallelz.map`.
+"""Builds the patch that brings the changes to the user's modules to the workers of one map.
 
-All do, except those that cannot be pickled, and those that the engines make themselves: a
-shipped ``_ready = True`` would make them skip their own set-up.
+A change is sent unless the tasks make it themselves (`withholding`), an initializer or a direct
+call has made it (`sent_code`), or it cannot be pickled. At debug level, this module's logger
+tells what became of each one.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
-from types import FunctionType, MethodType, ModuleType
+from types import FunctionType, MethodType
 
 from parallelz.client.wire.outgoing.module_data_notice import module_data_notice
-from parallelz.ids import Digest, digest_of
+from parallelz.ids import Digest
 from parallelz.pitfalls.linter import Linter, some_rows_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition, frames_apart, with_patch
-from parallelz.serialize.functions.initializers import Nested
 from parallelz.serialize.inspection import goes_by_value
 from parallelz.serialize.map_data.records import fields_of
 from parallelz.serialize.map_data.shared_values import objects_in
-from parallelz.serialize.module_state.assignments import Code, is_blank
-from parallelz.serialize.module_state.patch import (
-    Packer,
-    Patch,
-    Rank,
-    State,
-    digest_of_variable,
-)
-from parallelz.serialize.module_state.reached import Reached, values_in
+from parallelz.serialize.module_state.assignments import Code
+from parallelz.serialize.module_state.expected import expected_digests
+from parallelz.serialize.module_state.packing import Packer, Ranks
+from parallelz.serialize.module_state.patch import INCOMPLETE, Patch, Rank, State
+from parallelz.serialize.module_state.program_code import ProgramCode
+from parallelz.serialize.module_state.reached import Reached
+from parallelz.serialize.module_state.sent_code import EngineWrites
+from parallelz.serialize.module_state.withholding import Withheld, withheld_among
 from parallelz.serialize.modules import user_modules
-from parallelz.serialize.modules.script import script_texts
 from parallelz.system.imports import snapshots
-from parallelz.system.imports.places import ALL, ATOMS
-from parallelz.system.imports.snapshots import Change, Gone
+from parallelz.system.imports.places import ALL, ATOMS, ITEM
+from parallelz.system.imports.snapshots import Change, Gone, Node, Readings
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 from parallelz.warning_categories import CorrectnessWarning
 
-_READERS = frozenset(
-    ["builtins", "configparser", "copy", "dataclasses", "json", "tomllib", "types", "yaml"]
-)
-"""Libraries that code may use to build settings, without setting up its process."""
-
-Ranked = list[tuple[Change, Rank]]
+logger = logging.getLogger(__name__)
 
 
 class ModuleChanges:
-    """The changes to the user's modules, as they concern one map."""
+    """The changes to the user's modules, as they concern one map.
+
+    It compares nothing until it is asked, because forks need no patch.
+    """
 
     def __init__(
         self,
@@ -61,51 +58,61 @@ class ModuleChanges:
         linter: Linter,
     ) -> None:
         self._function, self._sequences, self._linter = function, sequences, linter
-        self._on_engines = linter.modules.on_engines()
-        self._sources = user_modules.current().sources
-        self._snapshots = {
-            k: each for k, each in snapshots.current().items() if k in self._sources
-        }
+        self._on_engines = EngineWrites(linter.names.direct_code)
+        sources = user_modules.current().sources
+        current = snapshots.current()
+        self._snapshots = {name: current[name] for name in current if name in sources}
         self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
+        self._readings: Readings = {}
         self._patch = Patch({}, {}, {}, {}, [], [], [])
-        self._sent: set[Change] = set()
         self._parts: list[Definition] = []
-        self._withheld: dict[str, tuple[Change, str]] = {}  # by label, with the reason
-        self._untold: list[tuple[Change, str]] = []  # those that no item has led to yet
+        self._missing: dict[str, tuple[Change, str]] = {}  # to warn of, with reasons, by label
         self._kinds: set[int] = set()  # see `_of_new_kinds`
-        self._dumps: dict[tuple[object, ...], tuple[Digest, Nested]] = {}
 
     def added_to(self, definition: Definition) -> Definition:
         """Return a definition that brings the changes; warn of those that it lacks."""
         if not self._patch.states:
-            self._fill()
+            with module_data_notice.timed(self._snapshots.values()) as sent_bytes:
+                self._fill_patch()
+                sent_bytes.update(self._packer.sizes())
+            for text in self._warnings_for(self._tasks):
+                warn_user(text, CorrectnessWarning)
+            if self._missing:
+                self._linter.watch_calls(self._check_calls)
         return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:
         """Return the changes that may travel, apart from what imports have registered."""
+        with module_data_notice.timed(self._snapshots.values()):
+            changes = self._changes
         return [
-            each
-            for each in self._changes
-            if type(each.old) is FunctionType or not each.is_by_import
-            if not self._setters_of(each)
+            change
+            for change in changes
+            if type(change.old) is FunctionType or not change.is_by_import
+            if change not in self._withheld
         ]
 
     def is_read(self, change: Change) -> bool:
         """Return whether the map's code names what has changed."""
-        return _is_read(change, self._tasks)
+        return self._tasks.reads(change)
+
+    # -- what has changed, and which code the map runs -------------------------------------
 
     @cached_property
     def _altered(self) -> set[int]:
-        with module_data_notice.timed(self._snapshots.values()):
-            return snapshots.altered_ids(self._snapshots.values())
+        return snapshots.altered_ids(self._snapshots.values(), readings=self._readings)
 
     @cached_property
     def _changes(self) -> list[Change]:
         return snapshots.changes_in(self._snapshots.values(), self._altered)
 
     @cached_property
+    def _withheld(self) -> dict[Change, Withheld]:
+        return withheld_among(self._changes, self._tasks, self._program)
+
+    @cached_property
     def _packer(self) -> Packer:
-        return Packer(self._altered, self._snapshots, self._tasks)
+        return Packer(self._altered, self._readings, self._snapshots, self._tasks)
 
     @cached_property
     def _reached(self) -> Reached:
@@ -122,43 +129,8 @@ class ModuleChanges:
         return Code(self._reached.functions)
 
     @cached_property
-    def _others(self) -> dict[str, list[FunctionType]]:
-        """The functions that the map does not seem to call, by the names in them."""
-        found = defaultdict(list)
-        for node in chain.from_iterable(each.functions for each in self._snapshots.values()):
-            if node.value not in self._reached.functions:
-                for name in node.value.__code__.co_names:
-                    found[name].append(node.value)
-        return found
-
-    def _fill(self) -> None:
-        patch = self._patch
-        patch.states[""] = self._state(self._changes)
-        states: dict[int, State] = {}  # nested imports share theirs
-        for name, snapshot in self._snapshots.items():
-            if snapshot.before is not None:
-                if id(snapshot.before) not in states:
-                    states[id(snapshot.before)] = self._state(snapshot.before)
-                patch.states[name] = states[id(snapshot.before)]
-        facts = [facts_of(each.__code__) for each in self._tasks.functions]
-        written = (each.bound | each.changed | each.changed_attributes for each in facts)
-        patch.words.extend(sorted(filter(str.isidentifier, self._tasks.by_word)))
-        patch.written.extend(sorted({*chain(*written)}))
-        unsent = [each for each in self._changes if each not in self._sent]
-        patches = (k for k in unsent if type(k.old) is FunctionType and not k.is_by_import)
-        patch.lost_functions.extend(k.label for k in patches if k.label in self._withheld)
-        for module, name, digest in self._expected({each.node for each in unsent}):
-            patch.expected.setdefault(module, {})[name] = digest
-        self._untold = [*self._withheld.values()]
-        for text in self._warnings_for(self._tasks):
-            warn_user(text, CorrectnessWarning)
-        if self._untold:
-            self._linter.watch_calls(self._check_calls)
-
-    def _check_calls(self, calls: Sequence[payload.Call]) -> Iterator[str]:
-        """Yield warnings of the withheld changes that the items of a lazy map lead to."""
-        if new := self._of_new_kinds([each for _, args, _ in calls for each in args]):
-            yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
+    def _program(self) -> ProgramCode:
+        return ProgramCode(self._snapshots.values(), self._tasks, name_of(self._function))
 
     def _of_new_kinds(self, arguments: list[object]) -> list[object]:
         """Return one argument or field of each kind not seen before, and record these kinds."""
@@ -169,172 +141,188 @@ class ModuleChanges:
         self._kinds.update(by_kind)
         return new
 
-    def _warnings_for(self, code: Code) -> Iterator[str]:
-        for change, reason in [each for each in self._untold if _is_read(each[0], code)]:
-            self._untold.remove((change, reason))
-            yield (
-                f"your program has changed {change.label}, but the workers keep their own"
-                f" value, because {reason}. If they need yours, set it inside the function that"
-                " you map"
-            )
+    # -- the patch -------------------------------------------------------------------------
 
-    def _state(self, changes: list[Change]) -> State:
-        """Add the edits for one state of the program to the patch."""
-        by_module: dict[str, Ranked] = defaultdict(list)
-        for change, rank in self._sendable(changes):
-            self._sent.add(change)
-            by_module[change.module].append((change, rank))
-        state = {}
-        for module, ranked in by_module.items():
-            state[module], pickled = self._dump(ranked)
-            if state[module] not in self._patch.edits:
-                sent: object = pickled
-                if payload.Payload(*pickled).nbytes > VALUE_BYTES_MAX:
-                    sent, parts = frames_apart(payload.Payload(*pickled))
-                    self._parts += parts
-                labels = ", ".join(dict.fromkeys(each.label for each, _ in ranked))
-                self._patch.edits[state[module]] = (sent, labels)
+    def _fill_patch(self) -> None:
+        # Every process repeats what the import of a package does to its own modules.
+        changes = [change for change in self._changes if not change.is_by_package]
+        sent = self._sent_among(changes, self._withheld, "")
+        self._patch.states[""] = self._add_edits(sent)
+        self._add_states_at_import()
+        self._add_versions(sent)
+        self._add_names()
+        unsent = [k for k in changes if k not in sent or sent[k] is Rank.CONTESTED]
+        self._patch.expected.update(
+            expected_digests(
+                self._reached, self._snapshots, self._changes, unsent, self._patch.written
+            )
+        )
+        for label, (change, _) in self._missing.items():
+            if type(change.old) is FunctionType:
+                self._patch.lost_functions.append(label)
+
+    def _add_states_at_import(self) -> None:
+        """Add the settings from which each module was built, as by ``from config import N``."""
+        states: dict[int, State] = {}  # nested imports share their list of changes
+        for name, snapshot in self._snapshots.items():
+            if snapshot.before is None:
+                continue
+            if id(snapshot.before) not in states:
+                states[id(snapshot.before)] = self._state_at_import(name, snapshot.before)
+            self._patch.states[name] = states[id(snapshot.before)]
+
+    def _state_at_import(self, name: str, before: list[Change]) -> State:
+        # A reload has replaced the objects of the other changes.
+        current = [k for k in before if k.node.snapshot is self._snapshots.get(k.module)]
+        alive = [k for k in current if k.value is not Gone and k.node.value is not Gone]
+        withheld = withheld_among(alive, self._tasks, self._program)
+        sent = self._sent_among(alive, withheld, f" for the import of {name}")
+        state = self._add_edits(sent)
+        if len(alive) < len(current):  # the program has dropped large data since
+            state[INCOMPLETE] = Digest(b"")
         return state
 
-    def _sendable(self, changes: list[Change]) -> Iterator[tuple[Change, Rank]]:
-        by_label: dict[str, Ranked] = defaultdict(list)
-        for change in self._not_made_by_engines(changes):
-            rank = Rank.CONTESTED if self._on_engines.may_set(change) else Rank.OF_PROGRAM
-            rank = Rank.OF_IMPORT if change.is_by_import else rank
-            by_label[change.label].append((change, rank))
-        failed: dict[snapshots.Node, str] = {}
-        sent: Ranked = []
-        for label, ranked in by_label.items():
-            if self._error_of(ranked):
-                errors = {each[0]: self._error_of([each]) for each in ranked}
-                ranked[:] = [each for each in ranked if not errors[each[0]]]
-                for change in filter(errors.get, errors):
-                    failed[change.node] = label
-                    self._note_withheld(change, f"it cannot be sent ({errors[change]})")
-            sent += ranked
-            own = (each for each, _ in ranked if not each.is_by_import)
-            if changes is self._changes and any(map(self._may_matter, own)):
-                self._patch.versions[label] = self._dump(ranked)[0]
-        for change, rank in sent:
-            if change.node in failed and type(change.value) is bool:  # such as `is_open`
-                self._note_withheld(
-                    change, f"it may belong to {failed[change.node]}, which cannot be sent"
-                )
+    def _sent_among(
+        self, changes: list[Change], withheld: dict[Change, Withheld], purpose: str
+    ) -> Ranks:
+        """Return the changes that travel, and record why the others do not."""
+        ranks: Ranks = {}
+        reasons: dict[Change, Withheld] = {}
+        for change in changes:
+            if change.is_by_import:
+                ranks[change] = Rank.OF_IMPORT
+            elif self._on_engines.is_certain(change):
+                reasons[change] = Withheld("an initializer or a direct call has set it")
+            elif change in withheld:
+                reasons[change] = withheld[change]
+            elif self._on_engines.is_possible(change) and not _is_order_of_keys(change):
+                ranks[change] = Rank.CONTESTED
             else:
-                yield change, rank
+                ranks[change] = Rank.OF_PROGRAM
+        reasons |= self._unsendable_among(ranks)
+        sent = {change: rank for change, rank in ranks.items() if change not in reasons}
+        for change, (reason, is_doubtful) in reasons.items():
+            if is_doubtful:
+                self._warn_later(change, reason)
+        _log(sent, reasons, purpose)
+        return sent
 
-    def _not_made_by_engines(self, changes: list[Change]) -> Iterator[Change]:
-        current = (
-            each for each in changes if each.node.snapshot is self._snapshots.get(each.module)
-        )
-        alive = (k for k in current if k.value is not Gone and k.node.value is not Gone)
-        setters = {each: self._setters_of(each) for each in alive}
-        guards = Code({f for k in setters if type(k.value) is bool for f in setters[k]})
-        for change, found in setters.items():
-            # A set-up that runs again would append again, perhaps through a helper.
-            is_list = type(change.node.value) is list and not change.is_by_import
-            if functions := found or (guards.users_of(change) if is_list else []):
-                if self._may_be_chosen(change, functions):
-                    reason = f"{functions[0].__qualname__} may set it there, too"
-                    self._note_withheld(change, reason)
-            elif change.is_by_import or not self._on_engines.sets(change):
-                yield change
+    def _unsendable_among(self, ranks: Ranks) -> dict[Change, Withheld]:
+        unsendable: dict[Change, Withheld] = {}
+        failed_labels: dict[Node, str] = {}
+        for change, error in self._packer.errors_among(ranks).items():
+            reason = f"it cannot be sent ({error})"
+            unsendable[change] = Withheld(reason, not self._is_changed_by_use(change))
+            failed_labels[change.node] = change.label
+        for change in ranks:
+            # With ``is_open = True`` but no connection, a worker would not open its own.
+            if change.node in failed_labels and type(change.value) is bool:
+                reason = f"it may belong to {failed_labels[change.node]}, which cannot be sent"
+                unsendable[change] = Withheld(reason, is_doubtful=True)
+        return unsendable
 
-    def _setters_of(self, change: Change) -> list[FunctionType]:
-        """Return the functions with which tasks may make this change for themselves."""
-        if change.is_by_import:
-            return []
-        if self._tasks.users_of(change):
-            found = self._tasks.writers_of(change)
-        else:  # tasks may still get there, as through a computed name
-            name = change.names[-1]
-            found = [
-                each
-                for each in Code(self._others[name]).writers_of(change)
-                if is_blank(change.old) and _reads(each, name)
-            ]
-        found = [each for each in found if each.__name__ != "__init_subclass__"]
-        kind = type(change.value)
-        is_settings = issubclass(kind, dict) or kind.__module__ in (*self._snapshots, "types")
-        is_lazy_settings = found and is_settings and change.old is None
-        return [] if is_lazy_settings and _only_build_values(found) else found
+    def _is_changed_by_use(self, change: Change) -> bool:
+        """Return whether a change may only be a library's bookkeeping.
 
-    def _may_be_chosen(self, change: Change, setters: list[FunctionType]) -> bool:
-        """Return whether a change may be more than the trace of a call in the program."""
-        if not (change.place == ALL or change.old is change.value or is_blank(change.old)):
-            return True
-        names = {change.names[-1]}
-        for each in setters:
-            code = each.__code__
-            has_arguments = {*code.co_varnames[: code.co_argcount]} - {"self", "cls"}
-            if has_arguments or type(change.value) not in ATOMS:
-                is_constructor = each.__name__.endswith("__") and "." in each.__qualname__
-                names.add(each.__qualname__.split(".")[-2 if is_constructor else -1])
-        names.discard(name_of(self._function))
-        home = change.module.rpartition(".")[2]
-        return not names.isdisjoint(self._script_words) or any(
-            each.__module__ == change.module
-            or not each.__globals__.keys().isdisjoint([home, name])
-            for name in names
-            for each in self._others[name]
-            if each.__name__ != "__init__"
-        )
+        A query fills caches all over SQLAlchemy's models, although the user changes nothing.
+        """
+        is_edited_object = change.value is change.old and _is_of_third_party(change.value)
+        if not (is_edited_object or _is_of_third_party(change.node.value)):
+            return False
+        return not self._program.assigns(change)  # ``lab.templates.filters["si"] = si``
 
-    @cached_property
-    def _script_words(self) -> set[str]:
-        return {*chain(*map(user_modules.words_in, script_texts()))}
+    def _add_edits(self, sent: Ranks) -> State:
+        """Add the edits for one state of the program to the patch."""
+        state: State = {}
+        for module, ranks in _grouped(sent, lambda change: change.module).items():
+            digest, pickled = self._packer.dump(ranks)
+            state[module] = digest
+            if digest in self._patch.edits:
+                continue
+            edits: object = pickled
+            if payload.Payload(*pickled).nbytes > VALUE_BYTES_MAX:
+                edits, parts = frames_apart(payload.Payload(*pickled))
+                self._parts += parts
+            labels = ", ".join(dict.fromkeys(change.label for change in ranks))
+            self._patch.edits[digest] = (edits, labels)
+        return state
+
+    def _add_versions(self, sent: Ranks) -> None:
+        """Add digests of the settings that the map reads. With new ones, memos are outdated."""
+        for label, ranks in _grouped(sent, lambda change: change.label).items():
+            if any(self._may_matter(change) for change in ranks if not change.is_by_import):
+                self._patch.versions[label] = self._packer.dump(ranks).digest
+
+    def _add_names(self) -> None:
+        written: set[str] = set()
+        for function in self._tasks.functions:
+            facts = facts_of(function.__code__)
+            written |= facts.bound | facts.changed | facts.changed_attributes
+        self._patch.written.extend(sorted(written))
+        self._patch.words.extend(sorted(filter(str.isidentifier, self._tasks.by_word)))
+
+    # -- warnings --------------------------------------------------------------------------
 
     def _may_matter(self, change: Change) -> bool:
         """Return whether the map reads a change, or items that are not known yet may."""
-        return self.is_read(change) or (self._is_lazy and bool(self._others[change.names[-1]]))
+        if self.is_read(change):
+            return True
+        return self._is_lazy and change.names[-1] in self._program.unreached_by_word
 
-    def _note_withheld(self, change: Change, reason: str) -> None:
+    def _warn_later(self, change: Change, reason: str) -> None:
+        # Workers have it anyway if their import makes it, or if the module goes by value.
         is_missing = not (change.is_by_import or goes_by_value(change.module))
-        if is_missing and change.label not in self._withheld and self._may_matter(change):
-            self._withheld[change.label] = change, reason
+        if is_missing and self._may_matter(change):
+            self._missing.setdefault(change.label, (change, reason))
 
-    def _dump(self, ranked: Ranked) -> tuple[Digest, Nested]:
-        key = tuple((each.key, id(each.value), rank) for each, rank in ranked)
-        if key not in self._dumps:
-            data, buffers = pickled = self._packer.dump(ranked)
-            self._dumps[key] = digest_of([data, *buffers]), pickled
-        return self._dumps[key]
+    def _warnings_for(self, code: Code) -> Iterator[str]:
+        """Yield one warning of each missing change that this code reads."""
+        for label, (change, reason) in [*self._missing.items()]:
+            if code.reads(change):
+                del self._missing[label]
+                yield (
+                    f"your program has changed {label}, but the workers keep their own value,"
+                    f" because {reason}. If they need yours, set it inside the function that"
+                    " you map"
+                )
 
-    def _error_of(self, ranked: Ranked) -> str:
-        try:
-            self._dump(ranked)
-        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-            pass_on_signal_error(error)
-            return str(error) or type(error).__name__
-        return ""
-
-    def _expected(self, differing: set[snapshots.Node]) -> Iterator[tuple[str, str, bytes]]:
-        """Yield digests of what the map reads from modules that an import may not reproduce."""
-        unsure = {
-            name
-            for name in self._sources.keys() & sys.modules
-            if not goes_by_value(name)
-            if (snapshot := self._snapshots.get(name)) is None
-            or snapshot.before is None
-            or not all(each.is_by_import for each in snapshot.before)
-        }
-        assigned = {each.label for each in self._changes} | {*self._withheld}
-        read = {each[:2]: each.value for each in values_in(self._reached)}
-        for (module, name), value in sorted(read.items()):
-            last = name.rpartition(".")[2]
-            is_set = f"{module}.{name}" in assigned or last in self._patch.written
-            is_data = not (issubclass(type(value), type | ModuleType) or last.endswith("__"))
-            if is_set or not is_data or module not in unsure:
-                continue
-            is_compared = differing.isdisjoint(snapshots.nodes_in(value))
-            if is_compared and (digest := digest_of_variable(module, name)):
-                yield module, name, digest
+    def _check_calls(self, calls: Sequence[payload.Call]) -> Iterator[str]:
+        """Yield warnings of the missing changes that the items of a lazy map lead to."""
+        if new := self._of_new_kinds([each for _, args, _ in calls for each in args]):
+            yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
 
 
-def _is_read(change: Change, code: Code) -> bool:
-    name = change.names[-1]
-    is_implicit = name.endswith("__") or not issubclass(type(change.node.value), type)
-    return bool(code.users_of(change)) or (is_implicit and change.names[0] in code.by_word)
+def _grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
+    groups: dict[str, Ranks] = defaultdict(dict)
+    for change, rank in ranks.items():
+        groups[key_of(change)][change] = rank
+    return groups
+
+
+def _is_order_of_keys(change: Change) -> bool:
+    return change.place == ALL and ITEM in change.node.tables
+
+
+def _is_of_third_party(value: object) -> bool:
+    module = str(type(value).__module__)
+    is_standard = module.partition(".")[0] in sys.stdlib_module_names
+    return not (is_standard or user_modules.is_own(module))
+
+
+def _log(sent: Ranks, reasons: dict[Change, Withheld], purpose: str) -> None:
+    if not logger.isEnabledFor(logging.DEBUG):
+        return
+    lines = []
+    for change, rank in sent.items():
+        if rank is Rank.CONTESTED:
+            reason = "an initializer or a direct call may have set it"
+            lines.append(f"{change.label} is not sent{purpose}, because {reason}")
+        else:
+            lines.append(f"{change.label} is sent{purpose}")
+    for change, (reason, _) in reasons.items():
+        lines.append(f"{change.label} is not sent{purpose}, because {reason}")
+    for line in dict.fromkeys(lines):  # each item of a dict is a change of its own
+        logger.debug("%s", line)
 
 
 def _kind_of(value: object) -> object:
@@ -346,21 +334,3 @@ def _kind_of(value: object) -> object:
     if type(value) is FunctionType:
         return value.__code__
     return value if issubclass(type(value), type) else type(value)
-
-
-def _reads(function: FunctionType, name: str) -> bool:
-    facts = facts_of(function.__code__)
-    return name in facts.read or name in facts.read_attributes
-
-
-def _only_build_values(functions: list[FunctionType]) -> bool:
-    """Return whether functions use no library in which they could set something up."""
-    classes = [k.__globals__.get(k.__qualname__.partition(".")[0]) for k in functions]
-    used: set[str] = set()
-    for function in Reached([*functions, *classes]).functions:
-        facts = facts_of(function.__code__)
-        used.update(facts.imports)
-        for value in map(function.__globals__.get, facts.global_names):
-            home = getattr(value if callable(value) else type(value), "__module__", "")
-            used.add(value.__name__ if type(value) is ModuleType else str(home))
-    return all(user_modules.is_own(k) or k.partition(".")[0] in _READERS for k in used)

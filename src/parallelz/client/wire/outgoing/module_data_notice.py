@@ -1,4 +1,4 @@
-"""Names the data of a module once, when a loop of maps spends its time on comparing it."""
+"""Names the data of a module once, when a loop of maps spends its time on that data."""
 
 from __future__ import annotations
 
@@ -10,39 +10,59 @@ from parallelz.system.imports.snapshots import QUICK_BYTES_MAX, Snapshot
 from parallelz.system.output.safe_writes import write_safely
 
 LOST_MIN_S = 5.0
+"""The notice comes when maps have lost so much time."""
+
+LOOP_COUNT_MIN, LOOP_LOST_MIN_S = 30, 1.0
+"""It comes earlier in a loop of so many maps, which will probably go on."""
 
 
 class ModuleDataNotice:
-    """Adds up the comparisons that took longer than all that happened since the last one."""
+    """Adds up the preparations that took longer than all that happened since the last one."""
 
     def __init__(self) -> None:
         self._lost_s = self._ended_s = 0.0
+        self._slow_count = 0
         self._is_given = False
 
     @contextmanager
-    def timed(self, compared: Collection[Snapshot]) -> Iterator[None]:
-        """Time a block that compares the checksums of these snapshots."""
+    def timed(self, compared: Collection[Snapshot]) -> Iterator[dict[str, int]]:
+        """Time a block that compares these snapshots, and may pickle the changes.
+
+        The block fills the yielded dict with the sizes of these, by their labels.
+        """
         began_s = time.monotonic()
         between_s = began_s - self._ended_s
-        yield
+        sent_bytes: dict[str, int] = {}
+        yield sent_bytes
         self._ended_s = time.monotonic()
         if self._ended_s - began_s > between_s:
             self._lost_s += self._ended_s - began_s
-        if self._lost_s > LOST_MIN_S and not self._is_given:
-            self._is_given = True
-            self._name_largest(compared)
+            self._slow_count += 1
+        is_long_loop = self._slow_count >= LOOP_COUNT_MIN and self._lost_s > LOOP_LOST_MIN_S
+        if (is_long_loop or self._lost_s > LOST_MIN_S) and not self._is_given:
+            self._name_largest(compared, sent_bytes)
 
-    def _name_largest(self, compared: Collection[Snapshot]) -> None:
-        nodes = (each for snapshot in compared for each in snapshot.opaque if each.checksum)
-        largest = max(nodes, key=lambda each: each.checksum.nbytes, default=None)
-        if largest and largest.checksum.nbytes > QUICK_BYTES_MAX:
-            module, (_, name), *_ = largest.path
-            write_safely(
-                "stderr",
-                f"Your maps have spent {self._lost_s:.1f} s on looking for changes to"
-                f" {module}.{name}. If it never changes, load it in a function with"
-                ' functools.cache, or with numpy.load(..., mmap_mode="r")\n',
+    def _name_largest(self, compared: Collection[Snapshot], sent_bytes: dict[str, int]) -> None:
+        remedies = [
+            (
+                nbytes,
+                f"sending your changes to {label}. If the tasks do not need them, keep that"
+                " data in a variable of your script",
             )
+            for label, nbytes in sent_bytes.items()
+        ]
+        for node in (node for snapshot in compared for node in snapshot.opaque):
+            if node.checksum:
+                module, (_, name), *_ = node.path
+                text = (
+                    f"looking for changes to {module}.{name}. If it never changes, load it in a"
+                    ' function with functools.cache, or with numpy.load(..., mmap_mode="r")'
+                )
+                remedies.append((node.checksum.nbytes, text))
+        nbytes, text = max(remedies, default=(0, ""))
+        if nbytes > QUICK_BYTES_MAX:
+            self._is_given = True
+            write_safely("stderr", f"Your maps have spent {self._lost_s:.1f} s on {text}\n")
 
 
 module_data_notice = ModuleDataNotice()

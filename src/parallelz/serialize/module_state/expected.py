@@ -1,0 +1,85 @@
+"""Chooses the variables that engines compare, because a patch may fail to reproduce them.
+
+That happens if the program has changed a module before ``import parallelz``, or has built one
+from settings that differ from those with which an engine imported it.
+"""
+
+from __future__ import annotations
+
+import datetime
+import sys
+import time
+from collections.abc import Collection, Mapping
+from types import FunctionType, ModuleType
+
+import psutil
+
+from parallelz.serialize.by_value.contents import Contents
+from parallelz.serialize.inspection import goes_by_value
+from parallelz.serialize.module_state.patch import digest_of_variable
+from parallelz.serialize.module_state.reached import Reached, values_in
+from parallelz.serialize.modules import user_modules
+from parallelz.system.imports import snapshots
+from parallelz.system.imports.snapshots import Change, Snapshot
+
+_WITH_STEADY_PICKLES = sys.stdlib_module_names | {"numpy", "pandas"}
+
+
+def expected_digests(
+    reached: Reached,
+    compared: Mapping[str, Snapshot],
+    changes: Collection[Change],
+    unsent: Collection[Change],
+    written_names: Collection[str],
+) -> dict[str, dict[str, bytes | None]]:
+    """Return digests of variables that a map reads, by module and name."""
+    changed_labels = {change.label for change in changes}
+    differing_nodes = {change.node for change in unsent}
+    read = {(each.module, each.name): each.value for each in values_in(reached)}
+    uncertain = {module for module, _ in read if _is_uncertain(module, compared.get(module))}
+    expected: dict[str, dict[str, bytes | None]] = {}
+    for module, name in sorted(read):
+        value = read[module, name]
+        last_name = name.rpartition(".")[2]
+        if module not in uncertain or last_name.endswith("__"):
+            continue
+        if f"{module}.{name}" in changed_labels or last_name in written_names:
+            continue  # the patch or the tasks set it
+        if not differing_nodes.isdisjoint(snapshots.nodes_in(value)):
+            continue  # a part of it stays in the program
+        if _is_comparable(value) and (digest := digest_of_variable(module, name)):
+            expected.setdefault(module, {})[name] = digest
+    return expected
+
+
+def _is_uncertain(module: str, snapshot: Snapshot | None) -> bool:
+    """Return whether an engine's import may give other values than the program's has."""
+    is_imported = module in user_modules.current().sources and module in sys.modules
+    if not is_imported or goes_by_value(module):
+        return False
+    if snapshot is None or snapshot.before is None:
+        return True
+    return not all(change.is_by_import for change in snapshot.before)
+
+
+def _is_comparable(value: object) -> bool:
+    """Return whether two imports with the same settings would give the same digest."""
+    if issubclass(type(value), type | ModuleType) or _is_clock_reading(value):
+        return False
+    if type(value) is FunctionType:  # typeguard's import hook adds its helpers to a module
+        return user_modules.is_own(value.__module__)
+    # A pattern of the package `regex`, for one, is compiled differently in each process.
+    modules = {str(type(each).__module__) for each in Contents(value).opaque}
+    packages = {name.partition(".")[0] for name in modules if not user_modules.is_own(name)}
+    return packages <= _WITH_STEADY_PICKLES
+
+
+def _is_clock_reading(value: object) -> bool:
+    """Return whether a value is a time during this run, as in ``T0 = time.time()``."""
+    if type(value) is datetime.datetime:
+        value = value.timestamp() if value.year > 1970 else None
+    if type(value) is not float or value.is_integer():
+        return False
+    age_s = time.time() - psutil.Process().create_time() + 1  # it may be rounded to seconds
+    clocks = (time.time, time.monotonic, time.perf_counter)
+    return any(0 <= clock() - value <= age_s for clock in clocks)

@@ -1,0 +1,143 @@
+"""Tells what the program itself calls and assigns, outside the code that its tasks run."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import warnings
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from functools import cached_property
+from inspect import CO_VARARGS, CO_VARKEYWORDS
+from types import CodeType, FunctionType
+
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.module_state.assignments import BY_COMPUTED_NAME, Code
+from parallelz.serialize.module_state.reads import attributes_of
+from parallelz.serialize.modules.script import script_texts
+from parallelz.system.imports.snapshots import Change, Snapshot
+
+
+class ProgramCode:
+    """The script or notebook, and the functions of modules that only it leads to, by name.
+
+    It reads nothing until it is asked, and most maps never ask.
+    """
+
+    def __init__(self, compared: Collection[Snapshot], tasks: Code, mapped_name: str) -> None:
+        self._snapshots, self._tasks, self._mapped_name = compared, tasks, mapped_name
+
+    def assigns(self, change: Change) -> bool:
+        """Return whether it assigns or fills a variable, or an attribute of the value there."""
+        names = {change.names[-1]}
+        if type(change.value) is not dict:
+            names.update(attributes_of(change.value))  # ``get_model().threshold = 2``
+        if not names.isdisjoint(self._assigned_by_script):
+            return True
+        for function in self._functions:
+            # The module's own ``reset()`` chooses no value.
+            if function.__module__ == change.module and not parameters_of(function):
+                continue
+            code = function.__code__
+            if not names.isdisjoint(facts_of(code).bound | _changed_by(code)):
+                return True
+        return False
+
+    def calls(self, function: FunctionType) -> bool:
+        """Return whether it names a function, other than to map it."""
+        return function.__name__ in self._words and function.__name__ != self._mapped_name
+
+    def passes_arguments(self, function: FunctionType) -> bool:
+        """Return whether it may give arguments to a function that it calls."""
+        text = "\n".join(script_texts())
+        call_count = text.count(f"{function.__name__}(")
+        bare_count = text.count(f"{function.__name__}()")
+        has_only_bare_calls = 0 < bare_count == call_count  # ``jieba.initialize()``
+        return bool(parameters_of(function)) and not has_only_bare_calls
+
+    def computes_names(self) -> bool:
+        """Return whether it may assign variables without naming them, as with `setattr`."""
+        return not self._words.isdisjoint(BY_COMPUTED_NAME)
+
+    @cached_property
+    def unreached_by_word(self) -> dict[str, list[FunctionType]]:
+        """The functions of modules that the tasks do not seem to call, by the names in them."""
+        by_word = defaultdict(list)
+        for function in self._unreached:
+            for word in function.__code__.co_names:
+                by_word[word].append(function)
+        return dict(by_word)
+
+    @cached_property
+    def _unreached(self) -> list[FunctionType]:
+        reached = {*self._tasks.functions}
+        nodes = (node for snapshot in self._snapshots for node in snapshot.functions)
+        return [node.value for node in nodes if node.value not in reached]
+
+    @cached_property
+    def _script(self) -> list[CodeType]:
+        """The script's top level and functions, without those that the tasks call."""
+        reached = {_position_of(function.__code__) for function in self._tasks.functions}
+        codes = (code for text in script_texts() for code in _codes_in(text))
+        return [code for code in codes if _position_of(code) not in reached]
+
+    @cached_property
+    def _assigned_by_script(self) -> set[str]:
+        return {name for code in self._script for name in _changed_by(code)}
+
+    @cached_property
+    def _functions(self) -> list[FunctionType]:
+        return [function for function in self._unreached if function.__name__ in self._words]
+
+    @cached_property
+    def _words(self) -> set[str]:
+        """The names in the script, and in the functions that these names lead to."""
+        by_name = defaultdict(list)
+        for function in self._unreached:
+            by_name[function.__name__].append(function)
+        by_name.pop("__init__", None)  # ``super().__init__()`` does not lead to every class
+        words: set[str] = set()
+        waiting = [word for code in self._script for word in code.co_names]
+        while waiting:
+            word = waiting.pop()
+            words.add(word)
+            for function in by_name.pop(word, ()):
+                waiting += function.__code__.co_names
+        return words - {"__init__"}
+
+
+def parameters_of(function: FunctionType) -> list[str]:
+    """Return the names of a function's parameters, without a method's first one."""
+    code = function.__code__
+    count = code.co_argcount + code.co_kwonlyargcount
+    count += bool(code.co_flags & CO_VARARGS) + bool(code.co_flags & CO_VARKEYWORDS)
+    return [name for name in code.co_varnames[:count] if name not in ("self", "cls")]
+
+
+def _changed_by(code: CodeType) -> frozenset[str]:
+    """Return the attributes that code assigns, and the names of the objects that it changes."""
+    facts = facts_of(code)
+    return facts.bound_attributes | facts.changed_attributes | facts.changed
+
+
+def _position_of(code: CodeType) -> tuple[str, int]:
+    """Return what identifies a function of the script after it is compiled once more."""
+    return code.co_qualname, code.co_firstlineno
+
+
+@functools.lru_cache(maxsize=1024)
+def _codes_in(text: str) -> list[CodeType]:
+    """Return the code of a script or cell, and of all functions in it."""
+    try:
+        with warnings.catch_warnings(action="ignore"):  # running it has given them
+            code = compile(text, "", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+    except (SyntaxError, ValueError):  # a cell that has failed
+        return []
+    return [*_nested_in(code)]
+
+
+def _nested_in(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if type(constant) is CodeType:
+            yield from _nested_in(constant)

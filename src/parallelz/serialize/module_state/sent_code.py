@@ -1,0 +1,128 @@
+"""Remembers code that engines have run, and tells which variables of modules it has set."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from functools import partial
+from types import CellType, CodeType, FunctionType, MethodType
+from typing import Any
+
+from parallelz.protocol.known_definitions import DEFINITIONS_MAX
+from parallelz.serialize.by_value.walk import walk
+from parallelz.serialize.bytecode import facts_of, operations
+from parallelz.serialize.module_state.assignments import Code
+from parallelz.serialize.module_state.reads import ModuleValue, values_read_by
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.structures.lru import LRU
+from parallelz.system.imports import snapshots
+from parallelz.system.imports.snapshots import Change
+
+
+class SentCode:
+    """The user's functions that some calls may have run on engines, and their cells.
+
+    Attributes
+    ----------
+    assigned
+        The owners and members that cells and pushes assign, as in ``config.N = 5``.
+    called
+        The names of the functions that cells call.
+    """
+
+    def __init__(self) -> None:
+        self.assigned: set[tuple[str, str]] = set()
+        self.called: set[str] = set()
+        self._functions: LRU[int, FunctionType] = LRU(DEFINITIONS_MAX)  # by the id of the code
+        self._calls: LRU[int, CodeType] = LRU(DEFINITIONS_MAX)  # by its id
+
+    def add_call(self, function: object) -> None:
+        """Remember a callable that engines call. A repeated call costs almost nothing."""
+        if not snapshots.own_names:
+            return
+        inner = function
+        while type(inner) is partial:
+            inner = inner.func
+        if type(inner) is MethodType:
+            inner = inner.__func__
+        if type(inner) is FunctionType:
+            if self._calls.get(id(inner.__code__)) is inner.__code__:
+                return
+            self._calls.put(id(inner.__code__), inner.__code__)
+        self.add(function, values_read_by(function))
+
+    def is_called(self, function: FunctionType) -> bool:
+        """Return whether a call or a cell has named this function itself."""
+        return id(function.__code__) in self._calls or function.__name__ in self.called
+
+    def add(self, function: object, values: Iterable[ModuleValue]) -> None:
+        """Remember a callable, and the code that it and the `values` that it reads lead to."""
+        found = [*walk(function), *(each.value for each in values)]
+        words = {"__init__"}
+        words.update(Code(each for each in found if type(each) is FunctionType).by_word)
+        kinds: set[Any] = {
+            each if issubclass(type(each), type) else type(each) for each in found
+        }
+        for base in {base for kind in kinds for base in kind.__mro__}:
+            if is_own(base.__module__):
+                found += (vars(base)[name] for name in words & vars(base).keys())
+        for each in walk(tuple(found), is_carried=True):
+            if type(each) is FunctionType and is_own(each.__module__):
+                self._functions.put(id(each.__code__), _without_data(each))
+
+    def functions(self) -> list[FunctionType]:
+        """Return the functions that were added, and those of modules that were called."""
+        functions = [*self._functions.values()]
+        for module in snapshots.current() if self.called else ():
+            namespace = vars(sys.modules[module])
+            named = (namespace[name] for name in self.called & namespace.keys())
+            functions += (value for value in named if type(value) is FunctionType)
+        return functions
+
+    def assigns(self, change: Change) -> bool:
+        """Return whether a cell or a push has assigned a place."""
+        owners = [*change.module.split("."), *change.names]
+        return any((owner, change.place[1]) in self.assigned for owner in owners)
+
+
+class EngineWrites:
+    """What initializers and direct calls have set in the modules of engines.
+
+    An engine notices by itself if a variable has another value than after its import. Only
+    the code tells whether ``RANK = 0`` was assigned there, too, if the import gives 0.
+    """
+
+    def __init__(self, sent: SentCode) -> None:
+        self._sent = sent
+        self._code = Code(sent.functions())
+
+    def is_certain(self, change: Change) -> bool:
+        """Return whether they have assigned a place, whatever their arguments were."""
+        if self._sent.assigns(change):
+            return True
+        writers = self._code.writers_of(change)
+        return any(self._sent.is_called(k) and not _has_branches(k) for k in writers)
+
+    def is_possible(self, change: Change) -> bool:
+        """Return whether they may have assigned a place."""
+        return self._code.may_set(change) or self._calls_setter(change)
+
+    def _calls_setter(self, change: Change) -> bool:
+        """Return whether their ``a.k = 1`` may end in ``a._k`` or ``a._values["k"]``."""
+        name = str(change.place[1]).lstrip("_")
+        assignments = {*self._sent.assigned}
+        for function in self._code.by_word.get(name, ()):
+            assignments |= facts_of(function.__code__).assignments
+        return any((owner, name) in assignments for owner in change.names)
+
+
+def _has_branches(function: FunctionType) -> bool:
+    return any("JUMP" in name for name, _ in operations(function.__code__))
+
+
+def _without_data(function: FunctionType) -> FunctionType:
+    """Return a function, or a copy if its closure or defaults might keep large data alive."""
+    if snapshots.node_of(function):
+        return function  # its module keeps it anyway
+    cells = tuple(CellType() for _ in function.__code__.co_freevars)
+    return FunctionType(function.__code__, function.__globals__, closure=cells)

@@ -1,0 +1,244 @@
+"""Decides which changes stay in the program, because the tasks of a map make them themselves.
+
+Suppose that the program has tried one call before its map, and so has run this function::
+
+    def set_up():
+        global _ready
+        if not _ready:
+            library.start()
+            _ready = True
+
+With ``_ready = True``, a worker would never start the library. A memo or a model that tasks
+load would only waste time on the way. So the rule is:
+
+1. A change that no code of the tasks writes is sent. Nearly all settings end here.
+2. One that they do write is withheld, unless the program has chosen its value.
+3. If the program has chosen what a set-up builds, all that this set-up writes is sent. Workers
+   then skip it, instead of overwriting the program's value.
+
+A *set-up* is a function that sets a flag, or tests what it writes. Each comment names the
+program that needs a guess, and tests/process/usage/test_set_ups_in_modules.py runs them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from types import FunctionType, ModuleType
+from typing import NamedTuple
+
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.module_state.assignments import Code, is_blank, reads_variable
+from parallelz.serialize.module_state.program_code import ProgramCode, parameters_of
+from parallelz.serialize.module_state.reached import Reached
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.system.imports.places import ATOMS, ATTRIBUTE, FIELD
+from parallelz.system.imports.snapshots import Change
+
+_STATELESS = frozenset(
+    ["builtins", "configparser", "copy", "dataclasses", "json", "tomllib", "types", "yaml"]
+)
+"""Libraries that code may use to build values, without setting up its process."""
+
+
+class Withheld(NamedTuple):
+    """Why a change stays in the program, and whether the user must be told."""
+
+    reason: str
+    is_doubtful: bool = False
+
+
+def withheld_among(
+    changes: Collection[Change], tasks: Code, program: ProgramCode
+) -> dict[Change, Withheld]:
+    """Return the changes that workers make for themselves."""
+    # An import's change, such as a plugin in a registry, is no trace of a task's code.
+    own = [change for change in changes if not change.is_by_import]
+    return _Decision(own, tasks, program).withheld()
+
+
+class _Decision:
+    def __init__(self, changes: list[Change], tasks: Code, program: ProgramCode) -> None:
+        self._changes, self._tasks, self._program = changes, tasks, program
+        self._writers: dict[Change, list[FunctionType]] = {}
+        self._is_stateless: dict[FunctionType, bool] = {}
+        for change in changes:
+            if writers := tasks.writers_of(change) or self._hidden_writers_of(change):
+                self._writers[change] = writers
+        self._set_ups = {
+            writer: None
+            for change, writers in self._writers.items()
+            for writer in writers
+            if _is_flag(change, writer) or reads_variable(writer, change)
+        }
+        self._add_lists_of_set_ups()
+
+    def _hidden_writers_of(self, change: Change) -> list[FunctionType]:
+        """Return set-ups that tasks may find by a computed name, if they set only this flag.
+
+        One that loads data, too, is skipped without harm, because that data is sent.
+        """
+        if change.value is not True or self._tasks.users_of(change):
+            return []
+        naming = Code(self._program.unreached_by_word.get(change.names[-1], ()))
+        guarded = Code(k for k in naming.writers_of(change) if reads_variable(k, change))
+        others = (other for other in self._changes if other is not change)
+        return [] if any(map(guarded.writers_of, others)) else guarded.functions
+
+    def _add_lists_of_set_ups(self) -> None:
+        """Count ``fill(steps)`` as a write, because a second set-up would append again."""
+        with_flags = Code(
+            writer
+            for change, writers in self._writers.items()
+            for writer in writers
+            if type(change.value) is bool
+        )
+        for change in self._changes:
+            if type(change.node.value) is not list:
+                continue
+            users = with_flags.users_of(change)
+            # After ``PATHS.append(mine)``, the set-up only reads the list.
+            if users and not self._program.assigns(change):
+                self._writers.setdefault(change, users)
+
+    def withheld(self) -> dict[Change, Withheld]:
+        """Apply the rule."""
+        chosen = {change for change in self._writers if self._is_chosen(change)}
+        sent = chosen | {change for change in self._writers if self._is_setting(change)}
+        at_risk: set[Change] = set()
+        for set_up in self._set_ups if chosen else ():
+            built = self._built_by(set_up)
+            overwritten = [k for k in built & chosen if not self._is_respected(k, set_up)]
+            if (built & chosen and self._only_builds_values([set_up])) or (
+                overwritten and not _needs_arguments(set_up)
+            ):
+                sent |= built
+            elif overwritten:  # it may be the task itself, with a flag and a memo
+                at_risk.update(filter(_is_variable, built))
+        return {
+            change: Withheld(
+                f"{writers[0].__qualname__} sets it there",
+                change in at_risk or self._may_be_chosen(change),
+            )
+            for change, writers in self._writers.items()
+            if change not in sent
+        }
+
+    def _is_chosen(self, change: Change) -> bool:
+        """Return whether the program has made a change on purpose, and it can be sent."""
+        writers = self._writers[change]
+        if self._program.assigns(change):
+            # ``lab._loaded.clear()`` only makes the program's set-up run again.
+            is_guard = any(_is_flag(change, k) and reads_variable(k, change) for k in writers)
+            return not is_guard or self._only_builds_values(writers)
+        if _is_made_on_demand(change) and self._only_builds_values(writers):
+            return True  # ``setattr(settings(), name, value)``
+        for writer in filter(self._program.calls, writers):
+            if writer not in self._set_ups and self._program.passes_arguments(writer):
+                return True  # ``load("mine.npy")``, and ``if DATA is None: load(DEFAULT)``
+            if self._only_builds_values([writer]):
+                return True  # ``learn("quark")``, unlike ``load_plugin("fits")``
+        return False
+
+    def _is_respected(self, change: Change, set_up: FunctionType) -> bool:
+        """Return whether a set-up gives a mere default: ``if PATH is None: PATH = "."``."""
+        is_tested = set_up in self._writers[change] and reads_variable(set_up, change)
+        return is_tested and type(change.value) in ATOMS
+
+    def _is_setting(self, change: Change) -> bool:
+        """Return whether a value has replaced a default, and no set-up depends on it.
+
+        Tasks that could call ``configure(steps)`` still get the program's ``STEPS``.
+        """
+        if not self._replaces_default(change):
+            return False
+        # Not ``if _backend != name: library.use(name); _backend = name``.
+        return not any(reads_variable(writer, change) for writer in self._writers[change])
+
+    def _replaces_default(self, change: Change) -> bool:
+        if not _is_variable(change) or is_blank(change.old) or change.old is change.value:
+            return False
+        return not any(_is_flag(change, writer) for writer in self._writers[change])
+
+    def _may_be_chosen(self, change: Change) -> bool:
+        """Return whether a withheld change may be more than the trace of a call."""
+        if self._program.assigns(change):
+            return True
+        if self._replaces_default(change) and self._program.computes_names():
+            return True  # ``setattr(config, name, value)``
+        if not _is_variable(change):
+            return False  # the arguments of a call choose only which entries a memo has
+        for writer in filter(self._program.calls, self._writers[change]):
+            if _is_flag(change, writer):
+                continue
+            if self._program.passes_arguments(writer):  # ``start("mine.bsp")``
+                return True
+            if writer not in self._set_ups:  # ``load()``, and ``if is_stale: load()``
+                return True
+            if _is_made_on_demand(change):  # ``settings().update(k=2)``
+                return True
+        return False
+
+    def _built_by(self, set_up: FunctionType) -> set[Change]:
+        """Return the changes that a set-up makes, also through its helpers."""
+        functions = _reached_from(set_up)
+        return {
+            change
+            for change, writers in self._writers.items()
+            if not functions.isdisjoint(writers)
+        }
+
+    def _only_builds_values(self, writers: list[FunctionType]) -> bool:
+        """Return whether functions use no library in which they could set something up."""
+        for writer in writers:
+            if writer not in self._is_stateless:
+                libraries = {k for each in _reached_from(writer) for k in _libraries_of(each)}
+                self._is_stateless[writer] = libraries <= _STATELESS
+        return all(self._is_stateless[writer] for writer in writers)
+
+
+def _is_flag(change: Change, writer: FunctionType) -> bool:
+    """Return whether a change only marks that something was done, like ``state = "up"``."""
+    if type(change.node.value) is set:  # ``_loaded.add(name)``
+        return True
+    if type(change.value) not in ATOMS:
+        return False
+    constants = writer.__code__.co_consts
+    return any(type(k) is type(change.value) and k == change.value for k in constants)
+
+
+def _is_variable(change: Change) -> bool:
+    return change.place[0] in (ATTRIBUTE, FIELD)
+
+
+def _is_made_on_demand(change: Change) -> bool:
+    """Return whether a change looks like ``if _settings is None: _settings = Settings()``."""
+    kind = type(change.value)
+    has_settings = (
+        issubclass(kind, dict) or is_own(kind.__module__) or kind.__module__ == "types"
+    )
+    return change.old is None and has_settings
+
+
+def _needs_arguments(function: FunctionType) -> bool:
+    default_count = len(function.__defaults__ or ()) + len(function.__kwdefaults__ or ())
+    return len(parameters_of(function)) > default_count
+
+
+def _reached_from(function: FunctionType) -> set[FunctionType]:
+    """Return a function and the user's code that it may call, also as methods of `self`."""
+    kind = function.__globals__.get(function.__qualname__.partition(".")[0])
+    return {*Reached([function, kind]).functions}
+
+
+def _libraries_of(function: FunctionType) -> set[str]:
+    """Return the packages that a function imports, or whose objects it names."""
+    facts = facts_of(function.__code__)
+    modules = [*facts.imports]
+    for name in facts.global_names:
+        value = function.__globals__.get(name)
+        if type(value) is ModuleType:
+            modules.append(value.__name__)
+        else:
+            owner = value if callable(value) else type(value)
+            modules.append(str(getattr(owner, "__module__", "")))
+    return {module.partition(".")[0] for module in modules if not is_own(module)}
