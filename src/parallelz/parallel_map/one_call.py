@@ -177,8 +177,9 @@ def map(
         the shortest. None: the same, with a warning if the lengths are known.
     copy
         True: each task gets a fresh copy of its item, and of the data in a `functools.partial`
-        or in the object of a method. False says that tasks only read these. Each worker then
-        keeps one copy, and forks need none.
+        or in the object of a method. If that data has over 1 MiB apart from arrays, it is
+        copied only if your own code seems to change it; an object in the items always is. False
+        says that tasks only read these. Each worker then keeps one copy, and forks need none.
     context
         ``"spawn"``: workers are not forks. ``"fork"``: forks share the program's connections.
     cluster_options
