@@ -36,3 +36,14 @@ def test_the_objects_in_a_table_are_copied_too():
     cell = [1]
     [(series, made)] = copied([(pd.Series([cell, "x"]), cell)])
     assert series[0] is made is not cell
+
+
+@pytest.mark.linux(reason="only Linux tells which file a mapping shows")
+def test_a_large_mapped_file_is_mapped_again_instead_of_copied(tmp_path):
+    np.save(tmp_path / "table.npy", np.zeros(300_000))
+    mapped = np.load(tmp_path / "table.npy", mmap_mode="r")
+    made = [copied([(each,)])[0][0] for each in (mapped, np.asarray(mapped))]
+    np.load(tmp_path / "table.npy", mmap_mode="r+")[-1] = 7
+    for each in made:
+        each[0] += 1
+        assert (each[0], each[-1], mapped[0]) == (1, 7, 0)

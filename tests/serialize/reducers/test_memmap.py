@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
+import psutil
 import pytest
 
 from parallelz.serialize.payload import dump, load
@@ -136,3 +137,12 @@ def test_private_changes_to_a_mapping_travel(file: Path) -> None:
     mapped[0] = -7
     with by_file(1):
         assert travel(mapped)[0] == -7
+
+
+@pytest.mark.linux(reason="only Linux tells which file a mapping shows")
+def test_a_reference_to_a_file_takes_no_further_descriptor(file: Path) -> None:
+    mapped = np.memmap(file, "i8", "r", HEADER_BYTES)
+    count = psutil.Process().num_fds()
+    with by_file(1):
+        assert dump(mapped).nbytes < 1000
+    assert psutil.Process().num_fds() <= count

@@ -37,6 +37,9 @@ from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Payload
 COUNT_MIN = 3
 """How often a shared value occurs. In ``zip(frames, frames[1:])``, everything occurs twice."""
 
+SAMPLE_COUNT = 128
+"""So many neighbours, and as many items from all over a map, show whether items share data."""
+
 DEPTH_MAX = 4
 """How many records may lie around a shared value."""
 
@@ -69,7 +72,16 @@ def repeated_in(columns: Iterable[object], count_min: int) -> Members:
 
 def repeated_in_records(columns: Iterable[object], count_min: int) -> list[Members]:
     """Return what occurs at least so often, for each depth in records of any kind."""
-    level, reader = objects_in(columns), RecordReader()
+    items = objects_in(columns)
+    if len(items) > 4 * SAMPLE_COUNT:  # reading all would take a quarter of a quick map's time
+        sample = items[:SAMPLE_COUNT] + items[SAMPLE_COUNT :: len(items) // SAMPLE_COUNT]
+        if not any(_repeated_by_depth(sample, 2)[1:]):
+            return []
+    return _repeated_by_depth(items, count_min)
+
+
+def _repeated_by_depth(level: list[object], count_min: int) -> list[Members]:
+    reader = RecordReader()
     length_max = LENGTH_MAX * len(level)
     found = [_repeated(level, count_min)]
     while level and len(found) <= DEPTH_MAX:

@@ -64,9 +64,9 @@ def _place_of(array: Any) -> tuple[Any, ...] | None:  # noqa: ANN401 - of numpy
     is_mapped = isinstance(whole, numpy.memmap) and type(whole.base) is mmap.mmap
     if not (is_mapped and whole.mode == "r" and array.size):
         return None
-    from parallelz.system.memory.mapped_files import file_of
+    from parallelz.system.memory.mapped_files import file_at
 
-    if (file := file_of(whole.base, _address_of_mapping(whole))) is None:
+    if (file := file_at(_address_of_mapping(whole), len(whole.base))) is None:
         return None
     return (*file,), *span_of(array, whole), array.dtype, array.shape, array.strides
 

@@ -10,7 +10,6 @@ import contextlib
 import mmap
 import os
 import sys
-import weakref
 from typing import NamedTuple
 
 from parallelz.system.files.descriptors import may_keep_another
@@ -26,48 +25,39 @@ class OpenedFile(NamedTuple):
     modified_ns: int
 
 
-class _Descriptor:
-    """Keeps a file open for one process."""
-
-    def __init__(self, path: str, fd: int) -> None:
-        self.path, self.fd, self.pid = path, fd, os.getpid()
-        weakref.finalize(self, _close, fd, self.pid)
+_descriptors: dict[str, str] = {}
+"""By path: a descriptor that this process had for it at the last search."""
 
 
-def _close(fd: int, pid: int) -> None:
-    if os.getpid() == pid:  # in a fork, the number may belong to another file by now
-        os.close(fd)
-
-
-_descriptors: weakref.WeakKeyDictionary[mmap.mmap, _Descriptor] = weakref.WeakKeyDictionary()
-
-
-def file_of(mapping: mmap.mmap, address: int) -> OpenedFile | None:
-    """Return the file of the mapping at an address; None if other processes cannot open it.
-
-    The file stays open while the mapping exists.
-    """
-    kept = _descriptors.get(mapping)
-    if kept is None or kept.pid != os.getpid():
-        if (kept := _opened(address, len(mapping))) is None:
-            return None
-        _descriptors[mapping] = kept
-    found = os.fstat(kept.fd)
-    link = f"/proc/{kept.pid}/fd/{kept.fd}"
-    return OpenedFile(kept.path, link, found.st_dev, found.st_ino, found.st_mtime_ns)
-
-
-def _opened(address: int, nbytes: int) -> _Descriptor | None:
+def file_at(address: int, nbytes: int) -> OpenedFile | None:
+    """Return the file of a whole mapping; None if other processes cannot open it."""
     if sys.platform == "linux":
         end = address + nbytes + -nbytes % mmap.PAGESIZE
-        link = f"/proc/self/map_files/{address:x}-{end:x}"
-        with contextlib.suppress(OSError):
-            path = os.readlink(link)
-            if not path.endswith(" (deleted)") and os.path.isfile(path):
-                kept = _Descriptor(path, os.open(path, os.O_RDONLY))
-                is_same = os.readlink(link) == path  # nobody has replaced it meanwhile
-                return kept if is_same and may_keep_another(kept.fd) else None
+        with contextlib.suppress(OSError, KeyError):
+            path = os.readlink(f"/proc/self/map_files/{address:x}-{end:x}")
+            if not path.endswith(" (deleted)"):  # several files may have had that name
+                return _opened(path)
     return None
+
+
+def _opened(path: str) -> OpenedFile:
+    """Find a descriptor of a file; each `mmap` keeps one. Raise KeyError if there is none."""
+    folder = f"/proc/{os.getpid()}/fd"
+    fd = _descriptors.get(path)
+    if fd is None or _target_of(f"{folder}/{fd}") != path:
+        found = {_target_of(f"{folder}/{each}"): each for each in os.listdir(folder)}
+        _descriptors.clear()
+        _descriptors.update(found)
+        fd = found[path]
+    state = os.stat(link := f"{folder}/{fd}")
+    return OpenedFile(path, link, state.st_dev, state.st_ino, state.st_mtime_ns)
+
+
+def _target_of(link: str) -> str:
+    try:
+        return os.readlink(link)
+    except FileNotFoundError:  # it was closed
+        return ""
 
 
 def private_view(file: OpenedFile, start: int, nbytes: int) -> tuple[memoryview, bool]:
