@@ -125,6 +125,16 @@ def test_the_singular_of_targets_works_too(run: Run, rc: Client) -> None:
     assert rc[:]["a"] == [0, 1]
 
 
+def test_a_missing_engine_takes_one_line(
+    run: Run, rc: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(IndexError):
+        run("%%px --targets 7\n1")
+    assert (
+        capsys.readouterr().out == "IndexError: No such engine: 7. The present ids are 0, 1\n"
+    )
+
+
 def test_wrong_options_are_explained(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     for cell, message in (
         ("%%px --targets nobody\n1", "Give engines such as all, 0, [0,1] or ::2"),

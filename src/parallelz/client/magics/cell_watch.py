@@ -199,8 +199,8 @@ class CellWatch:
             "stderr",
             f"The cell is still running on engine{'s' * (len(self._running) > 1)} {engines}."
             " In a collective call, MPI ranks wait forever for one that has stopped.\n"
-            f"To end the cell, call {call}. If necessary, that restarts all ranks, with new ids"
-            " and without their variables.\n",
+            f"To stop it there, call {call}. If necessary, that restarts all ranks, with"
+            " new ids and without their variables.\n",
         )
 
     def _error(self) -> Exception:

@@ -162,7 +162,11 @@ class ParallelMagics:
 
     def _run(self, code: str, options: CellOptions) -> AsyncResult | None:
         """Run code on the engines; return its result unless the call blocks."""
-        view = self._find_view()._at(options.targets)
+        try:
+            view = self._find_view()._at(options.targets)
+        except IndexError as error:  # no such engine; our frames would bury the message
+            vars(error)["_render_traceback_"] = [f"IndexError: {error}"].copy
+            raise
         is_blocking = view.block if options.block is None else options.block
         if options.verbose:
             how = "Parallel" if is_blocking else "Async parallel"
