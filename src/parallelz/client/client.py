@@ -328,7 +328,9 @@ class Client:
         view = self.load_balanced_view(targets)
         view, release = with_initializer(view, initializer, initargs)
         submit = view._submitter()
-        return ViewExecutor(self.connection, submit, view, may_group=True, release=release)
+        return ViewExecutor(
+            self.connection, submit, view, may_group=True, release=release, mode=view._mode
+        )
 
     def pool(
         self,

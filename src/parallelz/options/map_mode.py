@@ -12,6 +12,11 @@ class MapMode(NamedTuple):
     ----------
     module_changes
         Tasks see what the program has changed in its own modules.
+    large_changes
+        That includes edits inside large data, and changes that are too large for the history.
+    engine_state
+        The user may keep state on the engines. So what tasks leave in modules stays there, and
+        `globals`, `eval` and `exec` find only the engine's variables.
     script_names
         Tasks find the parts of the script that they look up without naming them.
     fresh_globals
@@ -33,6 +38,8 @@ class MapMode(NamedTuple):
     """
 
     module_changes: bool = False
+    large_changes: bool = False
+    engine_state: bool = False
     script_names: bool = False
     fresh_globals: bool = False
     writable_arrays: bool = False
@@ -44,8 +51,15 @@ class MapMode(NamedTuple):
 
 DEFAULT_MODE = MapMode()
 
+BALANCED_MODE = MapMode(module_changes=True, engine_state=True, script_names=True)
+"""That of a balanced view and its executor."""
+
+LASTING_MODE = BALANCED_MODE._replace(large_changes=True)
+"""That of a balanced view's map whose results are saved or cached."""
+
 LOOP_MODE = MapMode(
     module_changes=True,
+    large_changes=True,
     script_names=True,
     fresh_globals=True,
     writable_arrays=True,

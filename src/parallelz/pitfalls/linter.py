@@ -6,7 +6,7 @@ Nothing here raises an error of its own, unless the user's filters turn a warnin
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from functools import cached_property, partial
 from itertools import chain, islice
 from types import FunctionType
@@ -115,6 +115,13 @@ class Linter:
             values = list(values_read_by(function)) if user_modules.current().sources else []
         if definition.digest not in self._with_changes:
             yield from self.modules.check(function, definition.digest, values)
+
+    def check_other_changes(
+        self, function: Callable[..., object], definition: Definition, known: Set[str]
+    ) -> None:
+        """Check what a map reads from modules, apart from the changes with these labels."""
+        check = partial(self.modules.check, function, definition.digest, known=known)
+        _warn(findings_of(lambda: check(list(values_read_by(function)))))
 
     def check_map(
         self,

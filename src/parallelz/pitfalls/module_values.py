@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from itertools import pairwise
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -81,9 +81,16 @@ class ModuleVariables:
         self._large: dict[tuple[object, int], bool] = {}  # see `_is_altered`
 
     def check(
-        self, function: Callable[..., object], digest: Digest, values: list[ModuleValue]
+        self,
+        function: Callable[..., object],
+        digest: Digest,
+        values: list[ModuleValue],
+        known: Set[str] = frozenset(),
     ) -> Iterator[str]:
-        """Yield a warning if `values`, which a function reads, are different on engines."""
+        """Yield a warning if `values`, which a function reads, are different on engines.
+
+        The function's map deals with the changes whose labels are `known`.
+        """
         self.watches.pop(digest, None)
         if snapshots.own_names:
             self._sent.add(function, values)
@@ -98,7 +105,9 @@ class ModuleVariables:
         on_engines = Code([*self._sent.functions(), *self._direct.functions()])
         changed = []
         for each in values:
-            changes = (k for k in self._changes_of(each) if not k.is_by_import)
+            changes = (
+                k for k in self._changes_of(each) if not (k.is_by_import or k.label in known)
+            )
             unassigned = (k for k in changes if not self._direct.assigns(k))
             change = next((k for k in unassigned if not on_engines.writers_of(k)), None)
             if change and not inherited.has_variable(*each[:3]):

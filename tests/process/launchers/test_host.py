@@ -339,6 +339,39 @@ def test_the_tutorial_runs_without_shared_files(centre: Centre, slurm: Slurm) ->
 
 
 @pytest.mark.extended
+def test_a_saved_map_has_the_settings_of_a_script_that_has_ended(
+    centre: Centre, slurm: Slurm
+) -> None:
+    evening = """if True:
+        import pathlib, parallelz
+        source = "STEPS = 1\\ndef drag(x): return 0\\ndef run(x): return STEPS * x, drag(x)"
+        pathlib.Path("orbit.py").write_text(source)
+        import orbit
+        orbit.STEPS, orbit.drag = 5, lambda x: x**2
+        print([orbit.run(x) for x in range(3)])
+        cluster = parallelz.Cluster(
+            host="me@login", engines="slurm", n=1,
+            launcher_options={"queue": "closed"}, shutdown_atexit=False,
+        )
+        lv = cluster.start_cluster_sync().connect_client_sync().load_balanced_view()
+        lv.map_async(orbit.run, range(3), save_as="night")
+    """
+    morning = """if True:
+        import parallelz
+        cluster = parallelz.Cluster.from_file(host="me@login")
+        print(cluster.connect_client_sync().get_result("night").get())
+        cluster.stop_cluster_sync()
+    """
+    centre.configure(NO_QUEUE_NOTICE)
+    loop = on_laptop(centre, evening).splitlines()[0]
+    wait_until(lambda: slurm.run("squeue", "-h"))
+    job = slurm.run("squeue", "-h", "-o", "%F")
+    slurm.run("scontrol", "update", f"JobId={job}", "Partition=urgent")  # only now it starts
+    assert loop in on_laptop(centre, morning).splitlines()
+    wait_until(lambda: not slurm.run("squeue", "-h"))
+
+
+@pytest.mark.extended
 def test_modules_uploads_and_the_cache_need_no_shared_files(centre: Centre) -> None:
     program = """if True:
         import pathlib, parallelz

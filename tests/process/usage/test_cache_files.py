@@ -440,8 +440,10 @@ def test_a_module_variable_that_engines_do_not_have_is_named(project, module):
     lab = module("import math\nN = math.floor(1.5)\ndef f(x): return x * N")
     assert [project.run(lab.f, [1]) for _ in range(2)] == [([1], 0), ([1], 1)]
     vars(lab).update(N=2)
-    assert [project.run(lab.f, [1])[1] for _ in range(2)] == [0, 0]
-    assert f"{lab.__name__}.N has another value on an engine" in project.told
+    view = project.client.load_balanced_view(cache="cache")
+    with pytest.warns(PerformanceWarning, match=f"{lab.__name__}.N has another value on an"):
+        assert view.apply_sync(lab.f, 1) == 1  # a single call does not bring the change
+    assert [project.run(lab.f, [1]) for _ in range(2)] == [([2], 0), ([2], 1)]
 
 
 @pytest.mark.parametrize(

@@ -149,7 +149,7 @@ def test_a_map_does_not_find_what_was_cached_without_its_patch(run):
     script = """
         lab.force = lambda x: 5 * x
         view = rc.load_balanced_view().with_flags(cache=folder / "cache")
-        assert view.map_sync(lab.run, [1, 2]) == [1, 2]
+        assert [view.apply_sync(lab.run, x) for x in (1, 2)] == [1, 2]
         same(lab.run, cache=folder / "cache")
         lab.unread = 1
         count = len(rc.history)

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, Generic, SupportsIndex, TypeVar, cast
 
 from parallelz.client.maps.imap import Feed, Group, Show, submitter_of
+from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import check_iterable
 from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.outcomes import Failed, outcome_of
@@ -36,6 +37,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import ask_state
 from parallelz.errors import ClientClosed, ClusterError, EngineError
 from parallelz.ids import EngineId, TaskId
+from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.options.values import integer_of
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.outputs import Outputs
@@ -263,6 +265,8 @@ class ViewExecutor(Executor, Generic[V]):
         Whether `submit` accepts more than one call.
     release
         Called once, when the executor is shut down or dropped. Its tasks may still run then.
+    mode
+        That of its maps.
 
     Attributes
     ----------
@@ -285,6 +289,7 @@ class ViewExecutor(Executor, Generic[V]):
         *,
         may_group: bool = False,
         release: Callable[[], object] | None = None,
+        mode: MapMode = DEFAULT_MODE,
     ) -> None:
         self.connection = connection
         self.view = view
@@ -294,6 +299,7 @@ class ViewExecutor(Executor, Generic[V]):
         self._submit = submit
         self._streams = streams
         self._may_group = may_group
+        self._mode = mode
         self._hurries_until_s = 0.0  # see `_cancel`
         self._maps = ExecutorMaps(connection, self.unread, self.lock)
         # Futures without a result, by task id. One that has its result is removed, so that the
@@ -404,7 +410,8 @@ class ViewExecutor(Executor, Generic[V]):
             length = min(map(len, cast("list[Sized]", iterables)), default=0)
             count = min(max(length // GROUPS_COUNT_MIN, 1), SLICE_COUNT_MAX)
         streams = self._streams if iterables else None
-        submit = submitter_of(self.connection.fixed, fn, self._submit_calls)
+        function = MapFunction(self.connection, self._mode, fn, iterables)
+        submit = submitter_of(function.fixed, function.sent, self._submit_calls)
         ledger = self.connection.ledger
         feed = Feed(ledger, submit, iterables, chunksize, streams, function=fn, may_group=True)
         return self._maps.results(feed, count, size, until_s)

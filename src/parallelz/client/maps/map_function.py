@@ -11,6 +11,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function
 from parallelz.options.map_mode import MapMode
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
+from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.modules import user_modules
@@ -35,8 +36,6 @@ class MapFunction:
     ----------
     sent
         The function with the parts of the script that it may look up.
-    changes
-        What the program has changed in its modules. None: the map does not bring that.
     """
 
     def __init__(
@@ -49,19 +48,48 @@ class MapFunction:
         is_cached: bool = False,
     ) -> None:
         self.connection, self.mode, self.sequences = connection, mode, sequences
-        self.changes: ModuleChanges | None = None
-        if mode.module_changes and user_modules.current().sources:
+        self.sent = self._function = function
+        if mode.script_names and not is_cached:
+            self.sent = self._with_script()
+
+    def _with_script(self) -> object:
+        function, heritage = self._function, self.connection.definitions.heritage
+        if not self.mode.engine_state:
+            return with_script(function, heritage)
+        if not callable(function) or isinstance(function, dependent):  # its tasks need it bare
+            return function
+        return with_script(function, heritage, self.connection.engine_names.is_set)
+
+    @cached_property
+    def changes(self) -> ModuleChanges | None:
+        """What the program has changed in its modules. None: the map does not bring that."""
+        if not (self.mode.module_changes and user_modules.current().sources):
+            return None
+        function, sequences, linter = self._function, self.sequences, self.connection.linter
+        if not self.mode.engine_state:
             from parallelz.client.wire.outgoing import module_changes  # slow to import
 
-            self.changes = module_changes.ModuleChanges(function, sequences, connection.linter)
-        self.sent = function
-        if mode.script_names and not is_cached:
-            self.sent = with_script(function, connection.definitions.heritage)
+            return module_changes.ModuleChanges(function, sequences, linter)
+        definitions = self.connection.definitions
+        if definitions.heritage is not None or not callable(function):
+            return None  # the forks of a pool keep the modules as they were at its start
+        from parallelz.client.wire.outgoing.view_changes import ViewChanges
+
+        changes = ViewChanges(function, sequences, linter, self.mode)
+        # Even an empty patch tells engines that their memos stem from other settings.
+        return changes if changes.has_any() or definitions.has_patched else None
+
+    def with_changes(self) -> Any:  # noqa: ANN401 - any callable
+        """Return `sent`; if the map brings changes, as it is now and together with them."""
+        return self.sent if self.changes is None else self.fixed(self.sent)
 
     def definition_of(self, function: Function) -> Definition:
         """Return the definition of `sent`, or of a function that stands for it."""
+        mode = self.mode
+        if mode.engine_state and self.changes is None:
+            mode = mode._replace(module_changes=False)  # so the linter warns of changes
         with self.sharing_files():
-            return self.connection.definitions.of(function, self.mode, self.changes)
+            return self.connection.definitions.of(function, mode, self.changes)
 
     def sharing_files(self) -> AbstractContextManager[None]:
         """Let workers on this computer map the files of the arrays that the block pickles."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.results.task_group import TaskRef
 from parallelz.client.saved import provenance, saving
 from parallelz.client.saved.calls import saved_tasks
@@ -22,6 +23,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.errors import SerializationError
+from parallelz.options.map_mode import LASTING_MODE
 from parallelz.protocol.messages import SEED_TAG, TaskOptions
 from parallelz.protocol.safe_strings import brief_repr, text_of
 from parallelz.serialize.functions.definitions import with_arguments
@@ -110,13 +112,16 @@ def _tasks_for(
             for item, task in tasks.items()
         }
     saving.check_readable(connection)
-    fixed = connection.fixed(function)
+    calls = _calls_of(saved, tasks)
+    arguments = [each for _, args, _ in calls for each in args]
+    of_map = MapFunction(connection, LASTING_MODE, function, [arguments])
+    fixed = of_map.fixed(of_map.sent)
     # A client cannot replace the initializer of a pool, so that always stays.
     definition = with_steps_of(
         tasks[items[0]].definition, fixed.definition, only_pools=not has_saved_steps
     )
     fixed = fixed._replace(definition=definition)
-    prepared = saving.prepared(connection, fixed, _calls_of(saved, tasks))
+    prepared = saving.prepared(connection, fixed, calls)
     return dict(zip(items, prepared, strict=True))
 
 

@@ -25,13 +25,14 @@ from parallelz.client.saved.hosts import Ask, ask_here, message_for, own_home, t
 from parallelz.client.saved.reading import SavedHubResult, SavedMapResult, tasks_of
 from parallelz.client.saved.saved_map import SavedMap
 from parallelz.client.wire.connection import Connection, Request
-from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.client.wire.outgoing.definitions import Fixed, Function, original_of
 from parallelz.client.wire.outgoing.outbox import with_trace
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError, SerializationError
 from parallelz.ids import TaskId, number_of, parse_task_id
 from parallelz.protocol.messages import TaskOptions
+from parallelz.serialize.functions.whole_script import without_script
 from parallelz.serialize.payload import Call
 from parallelz.store import saved_maps
 from parallelz.store.result_cache import name_of
@@ -64,7 +65,7 @@ def submit_saved(
         raise ValueError("keep leaves results on other hosts, and save_as needs them here")
     calls = list(calls)  # first, because a generator may change the function's variables
     tasks = prepared(connection, connection.fixed(function), calls)
-    given = function.function if isinstance(function, Fixed) else function  # by a pool
+    given = without_script(original_of(function))
     reading = how["ordered"], how["return_exceptions"]
     about = About(name, name_of(given), len(tasks), options, *reading)
     before = None

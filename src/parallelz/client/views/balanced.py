@@ -57,6 +57,7 @@ from parallelz.client.wire.outgoing.slicing import PreparedTask, calls_of
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
 from parallelz.ids import TaskId
+from parallelz.options.map_mode import BALANCED_MODE
 from parallelz.options.values import to_size
 from parallelz.protocol import messages
 from parallelz.protocol.messages import TaskOptions
@@ -131,6 +132,7 @@ class LoadBalancedView(TypedView):
     max_running = TaskOption[int | None]("running_count_max", None, checked_count_or_none)
 
     _is_balanced = True
+    _mode = BALANCED_MODE
     _targets: Sequence[int] | None
 
     def _aim(self, chosen: int | Sequence[int] | None) -> None:

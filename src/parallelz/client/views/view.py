@@ -282,9 +282,13 @@ class View(ABC):
         view._mode = mode
         return view
 
-    def _map_function(self, f: UserFunction, sequences: Columns) -> MapFunction:
-        is_cached = self._cache is not None
-        return MapFunction(self._connection, self._mode, f, sequences, is_cached=is_cached)
+    def _map_function(
+        self, f: UserFunction, sequences: Columns, *, is_saved: bool = False
+    ) -> MapFunction:
+        mode, is_cached = self._mode, self._cache is not None
+        if is_cached or is_saved:
+            mode = mode._replace(large_changes=mode.module_changes)
+        return MapFunction(self._connection, mode, f, sequences, is_cached=is_cached)
 
     def marked(self, label: str | None, tags: object, **others: object) -> Self:
         """Return this view, or a copy with those of these flags that are not None."""
@@ -509,7 +513,7 @@ class View(ABC):
                 " all of them: choose one"
             )
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
-        function = view._map_function(f, sequences)
+        function = view._map_function(f, sequences, is_saved=save_as is not None)
         f = function.sent
         sequences = tuple(map(watching_variables, sequences, repeat(f)))
         if strict:
@@ -525,7 +529,7 @@ class View(ABC):
                 warn_of_downloads(sequences)
                 sequences = tuple(columns_as_read(sequences))
             if save_as is not None:
-                return view._map_saved(save_as, f, kind, sequences, how)
+                return view._map_saved(save_as, function.with_changes(), kind, sequences, how)
             if view._cache is not None:
                 return view._cached_calls(f, kind).map(function, sequences, **how)
             sequences = as_arguments(sequences)
@@ -533,6 +537,8 @@ class View(ABC):
                 from parallelz.client.maps.passing import passed
 
                 f, sequences = passed(function, f, sequences)
+            else:
+                f = function.with_changes()
             return view._map(f, kind, sequences, size, how)
 
     def _check_map(
@@ -598,7 +604,8 @@ class View(ABC):
         count = max(1, count if self._streams is None else length)
         parts = zip(*(partition(each, count, dist) for each in sequences), strict=True)
         calls: list[Call] = [(BOUND if self.bound else PLAIN, args, {}) for args in parts]
-        submission = submit_each(self, f, calls, stream_indices(self))
+        function = self._map_function(f, sequences).with_changes()
+        submission = submit_each(self, function, calls, stream_indices(self))
         return AsyncJoinedResult(self._connection, submission, dist=dist)
 
     def map(
@@ -925,7 +932,9 @@ class View(ABC):
 
         refuse_cache(self._cache, "an executor")
         submit, several = self._submitter(), self.balanced
-        return ViewExecutor(self._connection, submit, self, self._streams, may_group=several)
+        return ViewExecutor(
+            self._connection, submit, self, self._streams, may_group=several, mode=self._mode
+        )
 
     # -- tasks and control -----------------------------------------------------------------
 

@@ -16,6 +16,8 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from parallelz.errors import SerializationError
+from parallelz.serialize import payload
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
@@ -34,8 +36,19 @@ class _Needs(NamedTuple):
 _known: WeakKeyDictionary[FunctionType, _Needs | None] = WeakKeyDictionary()
 
 
-def with_script(function: Any, heritage: Heritage | None) -> Any:  # noqa: ANN401 - any callable
-    """Return a function that brings what this one may look up, unless forks have it."""
+def with_script(
+    function: Any,  # noqa: ANN401 - any callable
+    heritage: Heritage | None,
+    is_on_engines: Callable[[str], bool] | None = None,
+) -> Any:  # noqa: ANN401
+    """Return a function that brings what this one may look up, unless forks have it.
+
+    Parameters
+    ----------
+    is_on_engines
+        For engines with variables of their own: returns whether the user has set a name there.
+        `globals`, `eval` and `exec` then mean these variables, and bring none of the script.
+    """
     if type(function) is not FunctionType:
         needs = _needs_of(function)
     elif function in _known:
@@ -46,18 +59,37 @@ def with_script(function: Any, heritage: Heritage | None) -> Any:  # noqa: ANN40
         return function
     inherited = {} if heritage is None else heritage.variables[""]
     quoted = {k for text in needs.texts for k in needs.quoted.in_text(text, needs.namespace)}
+    all_names = needs.all_names and is_on_engines is None
     names = tuple(
         name
         for name, value in list(needs.namespace.items())
-        if needs.all_names or name in quoted or (needs.classes and type in type(value).__mro__)
+        if all_names or name in quoted or (needs.classes and type in type(value).__mro__)
         if name.isidentifier()
         and not keyword.iskeyword(name)
         and not _OF_PYTHON.fullmatch(name)
         if inherited.get(name) != id(value)
+        if is_on_engines is None or not (is_on_engines(name) or _is_unsendable_class(value))
     )
     if not names:
         return function
     return partial(call_with_script, naming(names, needs.namespace), function)
+
+
+def _is_unsendable_class(value: object) -> bool:
+    """Return whether sending a class on suspicion would make the whole call fail."""
+    if not issubclass(type(value), type):
+        return False  # a global that cannot be pickled fails only the task that reads it
+    try:
+        payload.dump(value)
+    except SerializationError:
+        return True
+    return False
+
+
+def without_script(function: Any) -> Any:  # noqa: ANN401 - any callable
+    """Return the user's own function, given what `with_script` has returned."""
+    is_wrapped = type(function) is partial and function.func is call_with_script
+    return function.args[1] if is_wrapped else function
 
 
 def naming(names: Iterable[str], namespace: dict[str, Any]) -> FunctionType:

@@ -59,6 +59,8 @@ class Patch(NamedTuple):
         The names that the map's code uses, and those that it assigns or fills.
     lost_functions
         The functions that the map calls, and whose replacements do not travel.
+    keeps_engine_state
+        Whether what its tasks write into modules stays on the engine, as a direct call's does.
     """
 
     states: dict[str, State]
@@ -68,6 +70,7 @@ class Patch(NamedTuple):
     words: list[str]
     written: list[str]
     lost_functions: list[str]
+    keeps_engine_state: bool = False
 
 
 class _Unpickler(pickle.Unpickler):

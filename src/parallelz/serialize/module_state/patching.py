@@ -7,7 +7,8 @@ the others are as they were when the program imported that one.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Set
+from types import FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -99,12 +100,14 @@ class ModuleState:
             if label in versions or not words.isdisjoint(label.split(".")[1:])
         }
         if earlier != versions:
-            self._reset()
+            changed = {label for label, _ in earlier.items() ^ versions.items()}
+            self._reset(changed if patch.keeps_engine_state else None)
             own = self._own.values()
             for label in {each.label for each in own if each.names[-1] in patch.written}:
                 self._warn(
-                    f"an initializer or a direct call has filled {label} on an engine, without"
-                    f" your change to {min(earlier | versions)}. Clear it if it is a memo"
+                    f"an initializer or an earlier call has filled {label} on an engine,"
+                    f" without your change to {min(earlier | versions)}. Clear it if it is a"
+                    " memo"
                 )
         self._versions |= versions
         self._follow("")
@@ -118,12 +121,22 @@ class ModuleState:
         self._left = {
             k: each for k, each in self._left.items() if each.node.snapshot not in current
         }
-        self._left |= {k: each for k, each in _present_changes().items() if k not in self._own}
+        if not self._keeps_engine_state:
+            present = _present_changes()
+            self._left |= {k: each for k, each in present.items() if k not in self._own}
         self._loaded, self._compared, self._own = {}, set(), {}
         self.patch, self.objection = None, ""
 
-    def _reset(self) -> None:
-        """Empty the memos that tasks have filled, because they stem from other settings."""
+    @property
+    def _keeps_engine_state(self) -> bool:
+        return self.patch is not None and self.patch.keeps_engine_state
+
+    def _reset(self, labels: Set[str] | None = None) -> None:
+        """Empty the memos that tasks have filled, because they stem from other settings.
+
+        With `labels`, a `functools.cache` that cannot depend on these variables stays. It may
+        hold the engine's model, or a list that tasks fill.
+        """
         for each in self._left.values():
             if not each.is_reversible:
                 continue
@@ -134,9 +147,12 @@ class ModuleState:
                     for key in {*each.value} - {*old} if ITEM in each.node.tables else ():
                         places.write(each.node.value, (ITEM, key), places.Absent)
         for node in [*snapshots.nodes.values()]:
-            if type(node.value) is CACHED:
+            if type(node.value) is CACHED and (labels is None or _names(node.value, labels)):
                 node.value.cache_clear()
-        self._left, self._versions = {}, {}
+        self._left = {}
+        # The other caches still stem from the other settings.
+        kept = self._versions.keys() - labels if labels is not None else ()
+        self._versions = {label: self._versions[label] for label in kept}
 
     def _follow(self, importing: str) -> None:
         """Give the modules the state that the program had during an import, or has now."""
@@ -215,6 +231,9 @@ class ModuleState:
         written = self._placed[name][1]
         while written:
             holder, place, old, new = written[-1]
+            if self._keeps_engine_state and not is_same(places.read(holder, place), new):
+                written.pop()  # a task has set it, as after ``view.map(lab.set_up, ranks)``
+                continue
             node, key = snapshots.node_of(holder), (id(holder), place)
             imported = node.snapshot.set_by_imports if node else {}
             if key in imported and place == ALL:  # a module registers itself only once
@@ -263,6 +282,20 @@ class ModuleState:
         if text not in self.objection:  # a task has room for one warning
             self.objection += f". Also, {text}" if self.objection else text
             self.tell_client(self.objection)
+
+
+def _names(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - its class is private
+    """Return whether the entries of a `functools.cache` may depend on these variables."""
+    from parallelz.serialize.module_state.assignments import Code  # slow to import
+    from parallelz.serialize.module_state.reached import Reached
+
+    if not memoized.cache_info().currsize:
+        return False
+    function = memoized.__wrapped__
+    if function.__code__.co_argcount if type(function) is FunctionType else True:
+        return True  # an argument, such as `self`, may lead to any code
+    words = Code(Reached([function]).functions).by_word
+    return any(name in words for label in labels for name in label.split(".")[1:])
 
 
 def _present_changes() -> Changes:

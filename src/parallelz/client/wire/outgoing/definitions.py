@@ -38,6 +38,7 @@ from parallelz.serialize.functions.definitions import (
     with_program_seeds,
 )
 from parallelz.serialize.functions.large_values import LargeValues
+from parallelz.serialize.functions.whole_script import without_script
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -89,6 +90,7 @@ def distinct_name(function: Function) -> str:
     if isinstance(function, Fixed):
         inner = function.definition if function.function is None else function.function
         return distinct_name(cast("Function", inner))
+    function = without_script(function)
     if isinstance(function, partial | dependent):
         return distinct_name(function.func)
     if isinstance(function, FunctionType) and function.__name__ == "<lambda>":
@@ -137,6 +139,8 @@ class Definitions:
         Compares the packages that the functions use with those of the engines.
     heritage
         What the engines have inherited. None: they are not forks of this program.
+    has_patched
+        Whether a map has brought changes to modules.
     kept
         The definitions that the controller has, as they were sent. Each is in a tuple, which
         all its submissions share, because there may be millions.
@@ -156,6 +160,7 @@ class Definitions:
         self.versions = PackageVersions()
         self.versions.are_forks = lambda: self.heritage is not None
         self.heritage: Heritage | None = None
+        self.has_patched = False
         self._owner = owner
         self._reset_count = 0
         self._cache = DefinitionCache(self.values.of_global, owner)
@@ -198,6 +203,7 @@ class Definitions:
         definition = self.plain(function, mode)
         if changes is not None and self.heritage is None:
             definition = changes.added_to(definition)
+            self.has_patched = True
         if mode.fresh_globals:
             assigned = _assigned_by(function) if self._reset_count else ()
             map_id = f"{self._owner}/{self._reset_count}"

@@ -108,7 +108,10 @@ class ModuleChanges:
 
     @cached_property
     def _withheld(self) -> dict[Change, Withheld]:
-        return withheld_among(self._changes, self._tasks, self._program)
+        return self._withheld_among(self._changes)
+
+    def _withheld_among(self, changes: list[Change]) -> dict[Change, Withheld]:
+        return withheld_among(changes, self._tasks, self._program)
 
     @cached_property
     def _packer(self) -> Packer:
@@ -152,14 +155,17 @@ class ModuleChanges:
         self._add_versions(sent)
         self._add_names()
         unsent = [k for k in changes if k not in sent or sent[k] is Rank.CONTESTED]
+        self._add_expected(unsent)
+        for label, (change, _) in self._missing.items():
+            if type(change.old) is FunctionType:
+                self._patch.lost_functions.append(label)
+
+    def _add_expected(self, unsent: list[Change]) -> None:
         self._patch.expected.update(
             expected_digests(
                 self._reached, self._snapshots, self._changes, unsent, self._patch.written
             )
         )
-        for label, (change, _) in self._missing.items():
-            if type(change.old) is FunctionType:
-                self._patch.lost_functions.append(label)
 
     def _add_states_at_import(self) -> None:
         """Add the settings from which each module was built, as by ``from config import N``."""
@@ -175,7 +181,7 @@ class ModuleChanges:
         # A reload has replaced the objects of the other changes.
         current = [k for k in before if k.node.snapshot is self._snapshots.get(k.module)]
         alive = [k for k in current if k.value is not Gone and k.node.value is not Gone]
-        withheld = withheld_among(alive, self._tasks, self._program)
+        withheld = self._withheld_among(alive)
         sent = self._sent_among(alive, withheld, f" for the import of {name}")
         state = self._add_edits(sent)
         if len(alive) < len(current):  # the program has dropped large data since

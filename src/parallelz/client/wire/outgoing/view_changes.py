@@ -1,0 +1,143 @@
+"""Builds the patch for a map of a view, whose user may keep state on the engines.
+
+It differs from that of `parallelz.map` in two ways. What tasks count or collect in a module
+belongs to their engines. And because people call these maps in tight loops, one that is neither
+saved nor cached leaves large data alone; the linter then warns if a task reads it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
+
+from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+from parallelz.options.map_mode import MapMode
+from parallelz.pitfalls.linter import Linter
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.module_state.assignments import reads_variable
+from parallelz.serialize.module_state.packing import Ranks
+from parallelz.serialize.module_state.withholding import Withheld
+from parallelz.settings import PAYLOAD_BYTES_MAX
+from parallelz.system.imports import snapshots
+from parallelz.system.imports.places import ATTRIBUTE, FIELD
+from parallelz.system.imports.snapshots import Change
+
+SPARE_BYTES = 64 * 1024  # of the history's limit, for the rest of the patch and initializers
+
+_TOO_LARGE = Withheld("it is too large for the history", is_doubtful=False)
+
+_too_large: dict[str, set[int]] = {}
+"""The ids of what such a variable held, by label, so that loops pickle it only once."""
+
+
+class ViewChanges(ModuleChanges):
+    """The changes to the user's modules, as they concern one map of a view."""
+
+    def __init__(
+        self,
+        function: Callable[..., object],
+        sequences: Sequence[Iterable[object]],
+        linter: Linter,
+        mode: MapMode,
+    ) -> None:
+        super().__init__(function, sequences, linter)
+        self._patch = self._patch._replace(keeps_engine_state=True)
+        self._is_quick = not mode.large_changes
+        self._room_bytes = PAYLOAD_BYTES_MAX - SPARE_BYTES
+        self._left_behind: set[str] = set()
+
+    def has_any(self) -> bool:
+        """Return whether the program has changed anything, if only during an import."""
+        return any(not change.is_by_package for change in (*self._changes, *self._at_imports))
+
+    def added_to(self, definition: Definition) -> Definition:
+        """Return a definition that brings the changes; warn of those that it lacks."""
+        is_first = not self._patch.states
+        if definition.payload.nbytes < self._room_bytes:  # or no history keeps it anyway
+            self._room_bytes -= definition.payload.nbytes
+        patched = super().added_to(definition)
+        if is_first and self._is_quick:
+            known = {change.label for change in self._changes} - self._left_behind
+            self._linter.check_other_changes(self._function, definition, known)
+        return patched
+
+    @cached_property
+    def _at_imports(self) -> list[Change]:
+        lists = {id(each.before): each.before or [] for each in self._snapshots.values()}
+        return [change for changes in lists.values() for change in changes]
+
+    @cached_property
+    def _altered(self) -> set[int]:
+        compared, readings = self._snapshots.values(), self._readings
+        return snapshots.altered_ids(compared, is_quick=self._is_quick, readings=readings)
+
+    def _add_expected(self, unsent: list[Change]) -> None:
+        # This reads the data of modules. It pays if one was built from the program's settings.
+        if not self._is_quick or any(not change.is_by_import for change in self._at_imports):
+            super()._add_expected(unsent)
+
+    def _withheld_among(self, changes: list[Change]) -> dict[Change, Withheld]:
+        withheld = super()._withheld_among(changes)
+        for change in changes:
+            if change in withheld or change.is_by_import:
+                continue
+            if why := self._why_of_engines(change):
+                withheld[change] = why
+        return withheld
+
+    def _why_of_engines(self, change: Change) -> Withheld | None:
+        """Return why a change stays here, if tasks add to what it has changed.
+
+        After one call in the program, ``CALLS += 1`` or ``FOUND.append(x)`` must still start
+        from the import's value on each engine, where the user collects them later.
+        """
+        writers = self._tasks.writers_of(change)
+        is_variable = change.place[0] in (ATTRIBUTE, FIELD)
+        if is_variable:
+            writers = [writer for writer in writers if reads_variable(writer, change)]
+        if not writers or change.old is None:  # ``if PATH is None: PATH = DEFAULT``
+            return None
+        if is_variable:
+            is_tally = type(change.value) in (int, float) and not self._program.assigns(change)
+        else:
+            is_tally = type(change.node.value) is list
+        return Withheld(f"{writers[0].__qualname__} changes it there", not is_tally)
+
+    def _unsendable_among(self, ranks: Ranks) -> dict[Change, Withheld]:
+        if not self._is_quick:
+            return super()._unsendable_among(ranks)
+        by_label: dict[str, Ranks] = {}
+        for change, rank in ranks.items():
+            by_label.setdefault(change.label, {})[change] = rank
+        large = {label for label, some in by_label.items() if _is_still_too_large(label, some)}
+        others = {change: rank for change, rank in ranks.items() if change.label not in large}
+        unsendable = super()._unsendable_among(others)
+        sizes = {}
+        for label in by_label.keys() - large:
+            if some := {k: rank for k, rank in by_label[label].items() if k not in unsendable}:
+                sizes[label] = self._packer.dump(some).nbytes
+        room_bytes = self._room_bytes
+        for label in sorted(sizes, key=lambda label: (sizes[label], label)):
+            room_bytes -= sizes[label]
+            if room_bytes < 0:
+                large.add(label)
+            if sizes[label] > PAYLOAD_BYTES_MAX:
+                _too_large[label] = _ids_in(by_label[label])
+        self._left_behind |= large
+        return unsendable | {change: _TOO_LARGE for change in ranks if change.label in large}
+
+
+def _is_still_too_large(label: str, changes: Iterable[Change]) -> bool:
+    return label in _too_large and _too_large[label] <= _ids_in(changes)
+
+
+def _ids_in(changes: Iterable[Change]) -> set[int]:
+    """Return the ids of the new values, or of their items if they are containers."""
+    ids: set[int] = set()
+    for change in changes:
+        value = change.value
+        if type(value) is dict:
+            ids.update(map(id, value.values()))
+        else:
+            ids.update(map(id, value if type(value) in (list, set, tuple) else [value]))
+    return ids

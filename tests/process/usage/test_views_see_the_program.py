@@ -1,0 +1,119 @@
+"""A balanced view's maps bring the program's changes, and leave the engines' state alone."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+LAB = """
+import functools, numpy
+STEPS, RANK, CALLS, FOUND, ARCHIVE, VERBOSE = 1, None, 0, [], [], False
+TABLE = numpy.zeros(50_000)
+def scaled(x): return STEPS * x
+def rank(_): return RANK
+def first(_): return STEPS, float(TABLE[0])
+def archived(_): return STEPS, len(ARCHIVE)
+def set_up(rank):
+    global RANK
+    RANK = rank
+def search(x):
+    global CALLS
+    CALLS += 1
+    FOUND.append(x)
+@functools.cache
+def steps(): return STEPS
+def remembered(_): return steps()
+@functools.cache
+def store(): return []
+def keep(x): store().append((x, VERBOSE)[0])
+"""
+
+HEAD = """
+import warnings, pytest, parallelz, lab
+warnings.simplefilter("error", parallelz.CorrectnessWarning)
+rc = parallelz.Cluster(n=1).start_and_connect_sync()
+lv, engine = rc.load_balanced_view(), rc[0]
+def one(f, **options): return lv.map_sync(f, [1], **options)[0]
+def warns(text): return pytest.warns(parallelz.CorrectnessWarning, match=text)
+"""
+
+PROGRAMS = {
+    "every kind of map brings a setting": """
+        lab.STEPS = 5
+        assert one(lab.scaled) == one(lab.scaled, save_as="x") == 5
+        assert one(lab.scaled, cache="cache") == 5
+        assert [*lv.imap(lab.scaled, [1, 2, 3], chunksize=2)] == [5, 10, 15]
+        for executor in (rc.executor(), lv.executor):
+            assert [*executor.map(lab.scaled, [1])] == [5]
+        assert lv.parallel(block=True)(lambda part: [*map(lab.scaled, part)])([1]) == [5]
+        lv.map_async(lambda x: 1 / 0, [1], save_as="failed").wait()
+        assert rc.resubmit("failed", function=lab.scaled).get() == [5]
+        with warns("lab.STEPS is 1"):
+            assert lv.apply_sync(lab.scaled, 1) == 1
+        assert rc[:].map_sync(lambda _: vars(lab)["STE" + "PS"], [1]) == [1]
+    """,
+    "a memo follows a sweep, also back to the import's value": """
+        for lab.STEPS in (1, 2, 3, 1):
+            assert one(lab.remembered) == lab.STEPS
+    """,
+    "subclasses and names in strings come along, but not for globals": """
+        import pandas
+        class Model: pass
+        class Linear(Model): pass
+        class Unrelated: rows = (row for row in "cannot be pickled")
+        def small(_): return len(pandas.DataFrame({"a": range(9)}).query("a < @limit"))
+        def count(_):
+            globals()["calls"] = globals().get("calls", 0) + 1
+            return eval("calls")
+        limit, calls = 3, 1000
+        assert one(lambda _: len(Model.__subclasses__())) == 1
+        assert one(small) == one(small, save_as="x") == 3
+        assert rc.get_result("x")._saved.about.function == "small"
+        assert [one(count), one(count)] == [1, 2]
+        engine["limit"] = 4
+        assert one(small) == 4
+    """,
+    "what tasks set, count and collect stays on their engine": """
+        lab.search(0)
+        lv.map_sync(lab.search, [1, 2])
+        lv.map_sync(lab.keep, [1])
+        lab.VERBOSE = True
+        lv.map_sync(lab.search, [3])
+        lv.map_sync(lab.keep, [2])
+        state = engine.apply_sync(eval, "lab.CALLS, lab.FOUND, lab.store()", {"lab": lab})
+        assert state == (3, [1, 2, 3], [1, 2])
+        lab.set_up(-1)
+        lv.map_sync(lab.set_up, [7])
+        with warns("an engine keeps its own value of lab.RANK"):
+            assert one(lab.rank) == 7
+    """,
+    "only lasting maps bring large changes": """
+        lab.STEPS, lab.TABLE[0] = 5, 7
+        with warns("lab.TABLE is as the import sets it"):
+            assert one(lab.first) == (5, 0)
+        assert one(lab.first, save_as="edited") == (5, 7)
+        lab.ARCHIVE.append(bytes(3_000_000))
+        result = lv.map_async(lab.scaled, [1])
+        assert result.get() == [5]
+        with rc.cluster.connect_client_sync() as other:
+            assert other.resubmit(result.msg_ids).get() == [5]
+        with warns("lab.ARCHIVE is as the import sets it"):
+            assert one(lab.archived) == (5, 0)
+        assert one(lab.archived, save_as="grown") == (5, 1)
+        lab.ARCHIVE[:] = [0]
+        assert one(lab.archived) == (5, 1)
+    """,
+}
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_program_that_maps_through_a_view(name, tmp_path, monkeypatch):
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
+    (tmp_path / "lab.py").write_text(LAB)
+    (tmp_path / "main.py").write_text(HEAD + textwrap.dedent(PROGRAMS[name]))
+    subprocess.run([sys.executable, "main.py"], cwd=tmp_path, check=True)
