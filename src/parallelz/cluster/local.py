@@ -32,6 +32,7 @@ from parallelz.launch.config.options import (
     with_heartbeat_for,
 )
 from parallelz.launch.engine_sets import EngineSets, check_request, default_count, with_room_for
+from parallelz.launch.idle_nodes import mention_idle_nodes
 from parallelz.launch.launcher import (
     EngineSet,
     Fork,
@@ -44,7 +45,6 @@ from parallelz.launch.local.engines import LocalEngines, LocalWatcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, to_count, to_count_or_0
 from parallelz.system.calls import fill_standard_streams
-from parallelz.system.machine.idle_nodes import mention_idle_nodes
 from parallelz.system.output import streams
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.processes.process_groups import IS_POSIX

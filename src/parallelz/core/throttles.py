@@ -25,7 +25,7 @@ from parallelz.core.roster import Engine, Roster
 from parallelz.ids import SessionId
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import counted
-from parallelz.protocol.states import MEMORY_REMEDY
+from parallelz.protocol.states import MEMORY_REMEDY, memory_explanation
 from parallelz.structures.lru import LRU
 
 REPORT_S = 2.0  # a task that has ended so recently may have been running at the kill
@@ -34,7 +34,6 @@ MARGIN = 1.1  # of the recommended size
 OTHERS_WAIT_S = 10.0  # after a kill, for tasks of other functions
 REMEMBERED_COUNT_MAX = 1024
 
-TOO_LARGE = "Make the task smaller, free memory in your program, or use a larger host or job"
 OTHERS_REMEDY = "Submit it when they have finished, or make it smaller"
 
 
@@ -81,12 +80,10 @@ class Throttles:
         sizes = f"had reached {size_text(task_bytes)}"
         if host.memory_bytes < math.inf:
             sizes += f", and the limit for all processes is {size_text(int(host.memory_bytes))}"
-        if was_alone:
-            return f"The task ran alone, so it is too large: it {sizes}. {TOO_LARGE}"
-        if has_passed_others:
+        if has_passed_others and not was_alone:
             return f"The task ran beside tasks of other functions. It {sizes}. {OTHERS_REMEDY}"
         remedy = "Use fewer engines at once" if task.is_direct else MEMORY_REMEDY
-        return f"The task ran beside others. It {sizes}. {remedy}"
+        return memory_explanation(sizes, was_alone=was_alone, remedy=remedy)
 
     def _was_alone(self, engine: Engine, now_s: float) -> bool:
         host = self._hosts.of[engine.id]

@@ -18,13 +18,13 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from parallelz.engine.options import EngineOptions
+from parallelz.settings import SLOT_VARIABLE
 from parallelz.system.files import open_fd
 from parallelz.system.files.privacy import access_of, user_tag
 from parallelz.system.files.range_locks import COMMON_DIR, OPEN_FLAGS, is_free, try_lock, unlock
 from parallelz.system.machine.cores import affinity
 from parallelz.system.machine.gpus import usable_gpus
 
-SLOT_VARIABLE = "PARALLELZ_ENGINE_SLOT"
 JOB_VARIABLES = (
     *("SLURM_JOB_ID", "SLURM_STEP_GPUS", "PBS_JOBID", "LSB_JOBID", "LSB_JOBINDEX"),
     *("JOB_ID", "SGE_TASK_ID", "_CONDOR_SLOT"),

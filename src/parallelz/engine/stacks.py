@@ -23,7 +23,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import dropwhile
 from pathlib import Path
 from types import FrameType
@@ -71,6 +71,7 @@ HOLDS_GIL = (
 )
 
 _HEADER = b"Stack (most recent call first):\n"
+_ESCAPE = re.compile(r"\\(x[0-9a-f]{2}|u[0-9a-f]{4}|U000[0-9a-f]{5})")
 _CALL = re.compile(r'  File "(.*)", line (\d+) in (.*)')
 
 
@@ -129,9 +130,11 @@ def _calls(innermost: FrameType) -> list[StackEntry]:
     return calls[::-1]
 
 
-def calls_in_task(calls: Sequence[StackEntry]) -> list[StackEntry]:
+def calls_in_task(
+    calls: Sequence[StackEntry], runner_files: Collection[str] = _RUNNER_FILES
+) -> list[StackEntry]:
     """Return the calls that a task has made, from all calls of the main thread."""
-    rest = list(dropwhile(lambda call: call[0] not in _RUNNER_FILES, calls))
+    rest = list(dropwhile(lambda call: call[0] not in runner_files, calls))
     if not rest:
         return []
     return _without_ours(rest) or [TRANSFER if any(map(_is_transfer, rest)) else COMPILED]
@@ -249,17 +252,24 @@ class StackDump:
         return f"its process does not react to signals (state: {status})"
 
 
-def parse_dump(text: bytes, remark: str) -> Stacks:
-    """Parse the output of `faulthandler` for one thread."""
+def parse_dump(
+    text: bytes, remark: str, runner_files: Collection[str] = _RUNNER_FILES
+) -> Stacks:
+    """Parse the output of `faulthandler` for one thread, whose task these files call."""
     calls = [
-        (found[1], int(found[2]), found[3])
+        (_unescaped(found[1]), int(found[2]), _unescaped(found[3]))
         for line in text.decode("ascii", "replace").splitlines()
         if (found := _CALL.fullmatch(line))
     ]
     calls.reverse()
     table = StackTable()
     # The outermost calls of a deep stack are missing, and with them ours.
-    inner = calls_in_task(calls) or (calls if b"  ...\n" in text else [])
+    inner = calls_in_task(calls, runner_files) or (calls if b"  ...\n" in text else [])
     if inner:
         table.add("", inner, 0.0)
     return table.stacks(remark=remark)
+
+
+def _unescaped(name: str) -> str:
+    """Return a name with the letters beyond ASCII, which `faulthandler` writes as escapes."""
+    return _ESCAPE.sub(lambda found: chr(int(found[0][2:], 16)), name)

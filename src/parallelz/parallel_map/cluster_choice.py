@@ -89,6 +89,7 @@ class ClusterChoice:
             self._placement.call.context,
             is_expected=False,
             blame=self.lost_forks.blame,
+            find_library=lambda: self._placement.threaded_library,
         ):
             return forked_workers(self._placement.call, own, started)
         check_open_files(self._placement.call.f, None)

@@ -37,7 +37,7 @@ def end_map(
         if isinstance(error, KeyboardInterrupt):
             # A further Ctrl-C only ends the look.
             with contextlib.suppress(KeyboardInterrupt, ParallelzError):
-                _note_longest(error, workers.connection, unfinished, items)
+                _ask_for_longest(error, workers.connection, unfinished, items)
         elif isinstance(error, ParallelzError) and items:
             add_item_note(error, items)  # a worker that has died cannot describe its item
     finally:
@@ -46,14 +46,14 @@ def end_map(
             note_cancellation(error)
 
 
-def _note_longest(
+def _ask_for_longest(
     error: BaseException,
     connection: Connection,
     unfinished: Unfinished,
     sequences: Sequence[Sequence[object]],
 ) -> None:
     """Show the item that has run longest, and the lines at which it is."""
-    from parallelz.client.performance.stacks import EngineStacks, request_stacks
+    from parallelz.client.performance.stacks import request_stacks, stack_lines
 
     loads = _running_tasks(connection)
     running = (
@@ -65,12 +65,22 @@ def _note_longest(
         return
     load, items = max(found, key=lambda each: each[0].for_s)
     stacks = request_stacks(connection, [load.engine_id], timeout_s=ANSWER_TIMEOUT_S)
+    note_longest(error, items, sequences, load.for_s, stack_lines(stacks[load.engine_id]))
+
+
+def note_longest(
+    error: BaseException,
+    items: range,
+    sequences: Sequence[Sequence[object]],
+    running_s: float,
+    lines: Sequence[str],
+) -> None:
+    """Add the note about the task that has run longest, with the lines of its stack."""
     which = f"The chunk of items {numbers_text([items])}"
     if len(items) == 1:
         arguments = arguments_text([each[items[0]] for each in sequences])
         which = f"Item {items[0]}" + (f" ({arguments})" if sequences else "")
-    lines = EngineStacks(load, stacks[load.engine_id]).lines()
-    heading = f"{which} had run longest, for {span_text(load.for_s)}{':' if lines else '.'}"
+    heading = f"{which} had run longest, for {span_text(running_s)}{':' if lines else '.'}"
     error.add_note(printable("\n".join([heading, *lines])))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 from collections.abc import (
     Callable,
     Coroutine,
@@ -25,17 +26,21 @@ from parallelz.client.maps.partition import columns
 from parallelz.client.maps.seeds import Seed
 from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
+from parallelz.parallel_map.bare.choice import why_not_bare
 from parallelz.parallel_map.finished import MapResults, add_results
 from parallelz.parallel_map.map_call import MapCall, RareOptions
 from parallelz.parallel_map.placement import Placement
 from parallelz.pitfalls.linter import check_results, watching_variables
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.lazy_input.passive import are_in_memory
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
 
 __tracebackhide__ = is_parallelz_error
+
+logger = logging.getLogger(__name__)
 
 CHECKED_COUNT = 3
 
@@ -254,7 +259,24 @@ def _check_count(check: object, call: MapCall) -> int:
 
 
 def _run(placement: Placement, results: MapResults) -> None:
-    from parallelz.parallel_map import on_cluster  # slow to import
+    """Choose one of the two back ends, and import only that one."""
+    reason = why_not_bare(placement)
+    if not reason and (library := placement.threaded_library):
+        reason = f"{library} runs threads"
+    if not reason:
+        from parallelz.parallel_map.bare.task_data import NeedsCluster
+        from parallelz.parallel_map.places import bare_forks
+
+        try:
+            bare_forks.run(placement.call, placement.options["n"], results)
+        except NeedsCluster as refusal:
+            reason = str(refusal)
+        else:
+            return
+    logger.debug(
+        "the map of %s runs on a cluster, because %s", name_of(placement.call.f), reason
+    )
+    from parallelz.parallel_map import on_cluster
 
     on_cluster.run(placement, results)
 

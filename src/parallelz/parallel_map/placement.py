@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any
 
 from parallelz.engine.isolation.seeding import inner_seed
@@ -24,6 +25,7 @@ from parallelz.protocol.messages import SEED_TAG
 from parallelz.settings import MAP_OPTIONS_VARIABLE
 from parallelz.system.machine.cores import cores
 from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes.forks import library_with_threads
 from parallelz.warning_categories import ClusterWarning
 
 
@@ -67,6 +69,11 @@ class Placement:
             self.n = max(cores() + 1 + self.n, 1)
         if self.n > 0 and (n is None or integer_of(n) is not None):
             options["n"] = min(self.n, self.count)
+
+    @cached_property
+    def threaded_library(self) -> str:
+        """The library that would hang in a fork, or "". Finding it may take a fork."""
+        return library_with_threads()
 
 
 def _warn_of_unused_place(cluster_options: Mapping[str, Any] | None) -> None:

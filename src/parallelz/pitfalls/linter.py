@@ -305,10 +305,12 @@ def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Itera
     _warn(findings_of(read.check))
 
 
-def some_rows_of(columns: Sequence[Sequence[object]]) -> list[list[object]]:
+def some_rows_of(
+    columns: Sequence[Sequence[object]], count_max: int = ROWS_MAX
+) -> list[list[object]]:
     """Return the arguments of the first items of a map, and of some later ones."""
     numbers = range(min(map(len, columns)))
-    chosen = {*numbers[:ROWS_MAX], *numbers[:: len(numbers) // ROWS_MAX + 1]}
+    chosen = {*numbers[:count_max], *numbers[:: len(numbers) // count_max + 1]}
     return [[column[number] for column in columns] for number in sorted(chosen)]
 
 

@@ -51,10 +51,12 @@ def may_fork(
     *,
     is_expected: bool = True,
     blame: Callable[[str], object] = lambda _: None,
+    find_library: Callable[[], str] = library_with_threads,
 ) -> bool:
     """Return whether to fork the workers; warn a script that expects that in vain.
 
-    If only the threads of a library prevent forks, `blame` is called with its name.
+    If only the threads of a library prevent forks, `blame` is called with its name, which
+    `find_library` has returned.
     """
     config = config_of(cluster)
     if config is None or not _is_beside_program(config):
@@ -67,7 +69,7 @@ def may_fork(
         why = "a history must keep tasks that other clusters can run"
     elif config.engine.memory_limit:
         why = "the program's memory would count towards their memory_limit"
-    elif library := library_with_threads():
+    elif library := find_library():
         blame(library)
         why = f"{library} runs threads already, and would hang there. Create the pool earlier"
     else:

@@ -163,3 +163,30 @@ def group_failures(failures: Iterable[T], cause: Callable[[T], Cause]) -> dict[C
     for failure in failures:
         groups.setdefault(cause(failure), []).append(failure)
     return dict(sorted(groups.items(), key=lambda group: -len(group[1])))
+
+
+def directory_warning(function: str, engine_id: int, directory: str) -> str:
+    """Return the warning about a task that has left its engine in another directory."""
+    return (
+        f"{function} has changed the working directory of engine {engine_id} to {directory}, so"
+        " later tasks start there. Instead, use `with contextlib.chdir(path):` or"
+        " `subprocess.run(command, cwd=path)`"
+    )
+
+
+def skipped_breakpoint(place: str) -> str:
+    """Return the line about a breakpoint in a map at which nobody can answer."""
+    return (
+        f"The breakpoint in {place} was skipped, and so are all others. To debug, run the map"
+        " at a terminal or in a notebook, in the main thread.\n"
+    )
+
+
+def memory_explanation(sizes: str, *, was_alone: bool, remedy: str = MEMORY_REMEDY) -> str:
+    """Return what to do about a task that was killed for memory; `sizes` begins with a verb."""
+    if was_alone:
+        return (
+            f"The task ran alone, so it is too large: it {sizes}. Make the task smaller, free"
+            " memory in your program, or use a larger host or job"
+        )
+    return f"The task ran beside others. It {sizes}. {remedy}"

@@ -149,9 +149,14 @@ class FailedItem(NamedTuple):
     payload: Payload | None
 
     @classmethod
-    def of(cls, error: BaseException, skip_frames_of: Collection[str] = ()) -> FailedItem:
-        """Describe an exception in one object that can be pickled."""
-        info, pickled = describe(error, skip_frames_of)
+    def of(
+        cls,
+        error: BaseException,
+        skip_frames_of: Collection[str] = (),
+        earlier_values: list[object] | None = None,
+    ) -> FailedItem:
+        """Describe an exception in one object that can be pickled; see `describe`."""
+        info, pickled = describe(error, skip_frames_of, earlier_values)
         if pickled is not None:
             pickled = Payload(
                 pickled.data, [bytes(view_of(buffer)) for buffer in pickled.buffers]

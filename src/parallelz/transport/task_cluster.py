@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -19,6 +20,13 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.security import read_connection_file
 
 VARIABLE = settings.TASK_CLUSTER_VARIABLE
+
+
+NO_CLUSTER = "none"
+"""The value of that variable in the workers of a map that runs without a cluster."""
+
+starters: list[Callable[[], Path]] = []
+"""In such a worker: the function that starts a cluster, and returns its client's file."""
 
 
 class _Note(msgspec.Struct):
@@ -47,6 +55,14 @@ def client_file_of_task() -> Path | None:
     ConnectionFileError
         If this host does not have that file.
     """
+    if os.environ.get(VARIABLE) == NO_CLUSTER:
+        if starters:
+            return starters[0]()
+        raise ConnectionFileError(
+            "Client() in a process that a task has started connects to the cluster of that"
+            " task, but its map runs without one. Give the map"
+            ' cluster_options={"engines": "local"}'
+        )
     try:
         note = msgspec.json.decode(os.environ.get(VARIABLE, ""), type=_Note)
     except msgspec.DecodeError:

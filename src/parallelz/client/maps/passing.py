@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence, Set
 from functools import cached_property, partial
 from itertools import chain, islice
 from types import FunctionType
@@ -21,10 +20,8 @@ from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.client.wire.outgoing.slicing import calls_of, known_count
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import SerializationError
 from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.protocol.safe_strings import printable
-from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.serialize.by_value.captured import Survey, members_of
 from parallelz.serialize.by_value.inherited import Comparison, Inherited, comparing
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
@@ -36,29 +33,26 @@ from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data import repeats
 from parallelz.serialize.map_data.copy_time import CopyTime
-from parallelz.serialize.map_data.copying import Row, is_plain
-from parallelz.serialize.map_data.records import LENGTH_MAX, fields_of
+from parallelz.serialize.map_data.copying import Row
 from parallelz.serialize.map_data.rows import RowSource
 from parallelz.serialize.map_data.shared_values import (
     COUNT_MIN,
     SharedPickles,
-    SharedValue,
-    objects_in,
     repeated_in,
-    repeated_in_records,
     shared_numbers_in,
     with_placeholders,
 )
-from parallelz.serialize.mutable_members import Members, overlap
-from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Call, dump, members_of_classes
-from parallelz.serialize.reducers.arrays import array_type
-from parallelz.serialize.reducers.table import by_name, copied_generators
-from parallelz.structures.chunks import chunked
+from parallelz.serialize.map_data.sharing import (
+    SAMPLE_STEP_MIN,
+    Sharing,
+    has_stand_ins,
+    objects_of,
+)
+from parallelz.serialize.payload import PLAIN, Call, dump
+from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.transport.sockets import host_id
 
-SAMPLE_COUNT = 4
-SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for all items
 BUSY_SHARE = 0.8  # a program that pickles for less of its time may still keep its workers busy
 
 Passed = tuple[Fixed, Sequence[Any]]
@@ -106,7 +100,7 @@ def watching_copies(
         nonlocal is_first
         since_s = time.perf_counter()
         with of_map.sharing_files():
-            if is_first and not _has_stand_ins(sequences):
+            if is_first and not has_stand_ins(sequences):
                 pickling(None, tell_of_repeats, of_map, function, sequences)
             is_first = False
             submission = submit(function, *calls)
@@ -118,7 +112,7 @@ def watching_copies(
     return timed if are_in_memory(sequences) else submit
 
 
-class _Plan:
+class _Plan(Sharing):
     """The way for one map. Without `columns`, only its function is concerned.
 
     Attributes
@@ -136,8 +130,8 @@ class _Plan:
         connection, copies = of_map.connection, bool(of_map.mode.copies)
         self._definition_of = of_map.definition_of
         self._connection, self._definitions = connection, connection.definitions
-        self._function, self._columns, self._copies = function, columns, copies
-        self._numbers = range(min(map(len, columns), default=0))
+        super().__init__(columns, connection.linter.checking, copies=copies)
+        self._function = function
         self._source = RowSource("" if copies else secrets.token_hex(8), copies=copies)
         heritage = self._definitions.heritage
         self._heritage = heritage if heritage and heritage.mode.fresh_workers else None
@@ -150,7 +144,7 @@ class _Plan:
             self._copies and self._read(self._sample).size.nbytes < SMALL_BYTES_MAX
         ):
             return self._as_they_are()
-        if _has_stand_ins(self._columns):
+        if has_stand_ins(self._columns):
             return self._as_they_are()
         self.sends_rows = True
         shared, records = self._shared(), dict[int, object]()
@@ -249,24 +243,10 @@ class _Plan:
 
     # -- what the items consist of ---------------------------------------------------------
 
-    def _rows(self) -> Iterator[Row]:
-        return zip(*self._columns, strict=False)
-
-    @cached_property
-    def _sample(self) -> list[Row]:
-        step = max(len(self._numbers) // SAMPLE_COUNT + 1, SAMPLE_STEP_MIN)
-        return [tuple(each[k] for each in self._columns) for k in self._numbers[::-step]]
-
-    def _read(self, data: object) -> Survey:
-        survey = Survey()
-        with comparing(self._definitions.comparison()):
-            survey.code_in(data)
-        return survey
-
     def _may_inherit(self) -> bool:
         if self._heritage is None or all(type(each) is range for each in self._columns):
             return False
-        return all(map(self._heritage.has, self._columns)) and not _has_stand_ins(self._columns)
+        return all(map(self._heritage.has, self._columns)) and not has_stand_ins(self._columns)
 
     @cached_property
     def _hosts(self) -> set[str]:
@@ -277,59 +257,20 @@ class _Plan:
         """A value that occurs so often is cheaper to send to every host than with its items."""
         return max(len(self._hosts) + 1, COUNT_MIN)
 
-    def _shared(self) -> SharedPickles:
-        """Pickle the shared arguments, and the shared fields of tuples, lists and dicts."""
-        shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
-        is_remote = bool(self._hosts - {host_id()})
-        for value in repeated_in(self._columns, self._count_min).values():
-            # `CallPickler` sends further large ones once, and only to the hosts that need them.
-            if (shared.nbytes if is_remote else shared.overlap_bytes) > DEFINITIONS_BYTES_MAX:
-                break
-            if not self._add(shared, value, bytes_min):
-                return SharedPickles()
-        return shared
+    @property
+    def _is_remote(self) -> bool:
+        return bool(self._hosts - {host_id()})
 
-    def _shared_in_records(
-        self, near: SharedPickles, *, is_entangled: bool
-    ) -> tuple[SharedPickles, list[Row]] | None:
-        """Return these and deeper values, as in attributes, and the rows that refer to them.
+    @property
+    def _function_ids(self) -> Set[int]:
+        return self._fixed.ids
 
-        Return None if there are no deeper ones, or if sharing them would separate objects. The
-        `near` ones may be entangled only because they also lie deeper.
-        """
-        rest = self._read(with_placeholders(self._sample, near.placeholders, {}))
-        if rest.size.nbytes < SMALL_BYTES_MAX:
-            return None
-        shared, known = SharedPickles(), {*repeated_in(self._columns, self._count_min)}
-        for depth, found in enumerate(repeated_in_records(self._columns, self._count_min)):
-            for key, value in found.items():
-                if key not in known and not _is_stand_in(type(value)):
-                    known.add(key)
-                    if not self._add(shared, value, SMALL_BYTES_MAX):
-                        return None
-                    # Each node of a graph would bring all others.
-                    if shared.repeated_count > LENGTH_MAX * len(self._numbers):
-                        return None
-                if key in shared.placeholders or key in near.placeholders:
-                    shared.depth = depth
-        if not (shared.values or (is_entangled and shared.depth)):
-            return None
-        if not all(self._add(shared, each, 0) for each in near.values):
-            return None
-        records: Members = {}
-        rows = with_placeholders(self._rows(), shared.placeholders, records, shared.depth)
-        return None if self._is_entangled(shared, rows, records) else (shared, rows)
+    @property
+    def _copies_small_arrays(self) -> bool:
+        return self._heritage is not None and not self._fixed.ids
 
-    def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:
-        """Pickle a shared value if that pays; return False if it cannot be pickled."""
-        if self._heritage and not self._fixed.ids and _is_small_array(value):
-            return True  # forks copy these without any pickle
-        with comparing(self._definitions.comparison()):
-            try:
-                self._connection.linter.checking(shared.add, value, bytes_min)
-            except SerializationError:  # it comes again, with the number of its item
-                return False
-        return True
+    def _comparison(self) -> Comparison | None:
+        return self._definitions.comparison()
 
     def _share_deeper_parts(self, shared: SharedPickles) -> bool:
         """Return whether rows share so much, as in attributes, that engines should get all."""
@@ -376,59 +317,4 @@ class _Plan:
             return False
         joint = CallPickler(self._definitions, self._fixed, ())
         with comparing(joint.comparison):
-            return any(map(joint.shares, _objects_of(rows)))
-
-    def _is_entangled(self, shared: SharedPickles, rows: list[Row], records: Members) -> bool:
-        """Return whether a task would reach a part of a shared value in a second way.
-
-        The same goes for the `records` that have got placeholders.
-        """
-        members: Members = {}
-        for each in shared.members:
-            members |= each
-        if len(members) < sum(map(len, shared.members)) and _meet(shared, rows):
-            return True
-        if not (members.keys().isdisjoint(records) and self._fixed.ids.isdisjoint(records)):
-            return True
-        ids = {*records, *members_of_classes(shared.classes)}
-        with comparing(self._definitions.comparison()):
-            for rest in map(members_of, _objects_of(rows)):
-                if overlap(members, rest) or not ids.isdisjoint(rest):
-                    return True
-        return self._overlaps_function([(*shared.values,)])
-
-
-def _has_stand_ins(columns: Sequence[Any]) -> bool:
-    """Return whether items only get their values in a call, as the results of tasks do."""
-    arguments = objects_in(columns)
-    kinds = {*map(type, arguments)}
-    if not kinds <= SIMPLE_TYPES:
-        kinds.update(map(type, chain.from_iterable(map(fields_of, arguments))))
-    return any(map(_is_stand_in, kinds))
-
-
-def _is_stand_in(kind: type) -> bool:
-    return str(kind.__module__).startswith("parallelz.")
-
-
-def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
-    is_array = type(value) is array_type()
-    return is_array and is_plain(value) and value.nbytes <= VALUE_BYTES_MAX
-
-
-def _objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:
-    """Yield the arguments that may have members, in groups, so that memory stays bounded."""
-    skipped = {*SIMPLE_TYPES, SharedValue}
-    objects = (each for each in chain.from_iterable(rows) if type(each) not in skipped)
-    return map(list, chunked(objects, SLICE_COUNT_MAX))
-
-
-def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
-    """Return whether one row has several of the shared values that overlap others."""
-    counts = Counter(chain.from_iterable(shared.members))
-    overlapping = {
-        number
-        for number, members in enumerate(shared.members)
-        if any(counts[key] > 1 and by_name(each) is None for key, each in members.items())
-    }
-    return any(len(overlapping & shared_numbers_in(row)) > 1 for row in rows)
+            return any(map(joint.shares, objects_of(rows)))

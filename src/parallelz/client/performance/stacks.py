@@ -40,23 +40,28 @@ class EngineStacks(NamedTuple):
 
     def lines(self) -> list[str]:
         """Return the stacks as text, like a traceback."""
-        by_calls: dict[tuple[int, ...], list[Stack]] = {}
-        for stack in sorted(self.stacks.stacks, key=lambda each: bool(each.thread)):
-            by_calls.setdefault(tuple(stack.frames), []).append(stack)
-        lines = [f"  ({self.stacks.remark})"] if self.stacks.remark else []
-        for places, (first, *others) in by_calls.items():
-            if first.thread:
-                more = f" and {len(others)} more with the same stack" if others else ""
-                lines.append(f"  thread {first.thread!r}{more}:")
-            for place in places:
-                frame = self.stacks.frames[place]
-                if not frame.line:
-                    lines.append(f"  {frame.function}")
-                    continue
-                lines.append(f'  File "{frame.file}", line {frame.line}, in {frame.function}')
-                if frame.text:
-                    lines.append(f"    {frame.text}")
-        return lines
+        return stack_lines(self.stacks)
+
+
+def stack_lines(stacks: Stacks) -> list[str]:
+    """Return the stacks of the threads of one process as text, like a traceback."""
+    by_calls: dict[tuple[int, ...], list[Stack]] = {}
+    for stack in sorted(stacks.stacks, key=lambda each: bool(each.thread)):
+        by_calls.setdefault(tuple(stack.frames), []).append(stack)
+    lines = [f"  ({stacks.remark})"] if stacks.remark else []
+    for places, (first, *others) in by_calls.items():
+        if first.thread:
+            more = f" and {len(others)} more with the same stack" if others else ""
+            lines.append(f"  thread {first.thread!r}{more}:")
+        for place in places:
+            frame = stacks.frames[place]
+            if not frame.line:
+                lines.append(f"  {frame.function}")
+                continue
+            lines.append(f'  File "{frame.file}", line {frame.line}, in {frame.function}')
+            if frame.text:
+                lines.append(f"    {frame.text}")
+    return lines
 
 
 class StacksNow(list[EngineStacks]):

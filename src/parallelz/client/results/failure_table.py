@@ -116,7 +116,14 @@ def is_item_note(note: str) -> bool:
 def failure_line(function: str, items: range | None, answer: Answer) -> str:
     """Return one line about a failure, for somebody who is waiting for other tasks."""
     error = answer.error or ErrorInfo(answer.status, "")
-    where = "" if answer.engine_id < 0 else f" on engine {answer.engine_id}"
+    return error_line(function, items, error, answer.engine_id)
+
+
+def error_line(
+    function: str, items: range | None, error: ErrorInfo, engine_id: int = -1
+) -> str:
+    """Return the `failure_line` for an error; -1: its engine is not known."""
+    where = "" if engine_id < 0 else f" on engine {engine_id}"
     if items is not None:
         where = f" for item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
         where += f" ({error.arguments})" if error.arguments else ""

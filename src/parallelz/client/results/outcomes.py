@@ -6,7 +6,6 @@ import contextlib
 import datetime
 import functools
 import itertools
-import threading
 from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any, NoReturn, cast
 
@@ -30,7 +29,7 @@ from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
 from parallelz.serialize.payload import load, load_together, pickle_in
 from parallelz.system.memory.gc_pause import collection_paused
-from parallelz.system.signals.signal_errors import pass_on_signal_error
+from parallelz.system.signals.signal_errors import pass_on_interrupt, pass_on_signal_error
 
 METADATA_KEYS = (
     "msg_id",
@@ -164,7 +163,7 @@ def _value_of(ledger: Ledger, submission: Submission, index: int, method: str) -
         try:
             value = load(data, buffers)
         except BaseException as error:  # it runs code of the user's classes, which may exit
-            _pass_on_interrupt(error)
+            pass_on_interrupt(error)
             raise SerializationError(
                 f"the result of task {submission.task_id(index)}, from engine"
                 f" {ledger.shown_id(answer.engine_id)}, cannot be made here:"
@@ -201,19 +200,11 @@ def values_of(answer: SliceAnswer) -> list[object]:
             else:
                 values = load_items(inline, head)
     except BaseException as error:  # noqa: BLE001 - code of the user's classes may exit
-        _pass_on_interrupt(error)
+        pass_on_interrupt(error)
         return []
     lists = (value for value in values if type(value) is list)
     kinds = set(map(type, itertools.chain(values, *lists)))
     return values if kinds.isdisjoint((FailedItem, ExecuteReply)) else []
-
-
-def _pass_on_interrupt(error: BaseException) -> None:
-    """Raise an error again if it comes from a signal. Only the main thread gets Ctrl-C."""
-    is_main = threading.current_thread() is threading.main_thread()
-    if is_main and isinstance(error, KeyboardInterrupt):
-        raise error
-    pass_on_signal_error(error)
 
 
 def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) -> Exception:

@@ -12,6 +12,7 @@ import msgspec
 from parallelz.client.wire.registration import Registration
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
+from parallelz.protocol.states import skipped_breakpoint
 from parallelz.system.output import streams
 
 NOTICE_DELAY_S = 0.2
@@ -99,11 +100,7 @@ class Debuggers:
             self.tell(stopped, "skip")
             if not self._has_skipped:
                 self._has_skipped = True
-                streams.write(
-                    "stderr",
-                    f"The breakpoint in {stopped.place} was skipped, and so are all others. To"
-                    " debug, run the map at a terminal or in a notebook, in the main thread.\n",
-                )
+                streams.write("stderr", skipped_breakpoint(stopped.place))
 
     def forget(self, debugged: Debugged) -> None:
         """Forget a task whose debugger has closed."""

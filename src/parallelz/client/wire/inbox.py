@@ -46,6 +46,7 @@ from parallelz.protocol.messages import (
     WidgetsChanged,
 )
 from parallelz.protocol.roles import FromClient, ToClient
+from parallelz.protocol.states import directory_warning
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.map_data.copy_time import CopiesNotice
 from parallelz.system.output import footer, log_relay
@@ -208,12 +209,8 @@ class Inbox:
         """Warn once that a balanced task has left its engine in another directory."""
         found = self._ledger.find(ended.task_id)
         if found and found[0].engine_ids is None:
-            self._warn_once(
-                f"{found[0].name} has changed the working directory of engine {ended.engine_id}"
-                f" to {directory}, so later tasks start there. Instead, use"
-                " `with contextlib.chdir(path):` or `subprocess.run(command, cwd=path)`",
-                topic="directory",
-            )
+            text = directory_warning(found[0].name, ended.engine_id, directory)
+            self._warn_once(text, topic="directory")
 
     def _take_welcome(self, welcome: Welcome, *, is_control: bool) -> None:
         for listing, engine_ids in welcome.packages.items():

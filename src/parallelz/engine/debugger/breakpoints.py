@@ -6,7 +6,6 @@ uses the connection of the engine. IPython is imported when the first task is de
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 import time
@@ -14,6 +13,7 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
+from parallelz.engine.debugger.hooks import catch_breakpoints
 from parallelz.engine.debugger.post_mortem import KeptErrors
 from parallelz.engine.debugger.remote_io import RemoteIO, Say
 from parallelz.engine.options import EngineOptions
@@ -24,10 +24,7 @@ from parallelz.ids import SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
 from parallelz.protocol.safe_strings import span_text, text_of
 from parallelz.structures.lru import LRU
-from parallelz.system.python.after_import import call_after_import
 
-WITH_SET_TRACE = ("pdb", "IPython.core.debugger", "IPython.terminal.debugger", "ipdb")
-"""Modules whose `set_trace` does the same as `breakpoint`."""
 CLIENTS_COUNT_MAX = 1000
 
 
@@ -55,19 +52,11 @@ class Debugging:
         self._say, self._wait_s = say, options.breakpoint_wait_s
         self.kept = KeptErrors(options.debug_memory, main.names)
         main.before_clear.append(self.kept.clear)
-        sys.breakpointhook = self._on_breakpoint
-        for name in WITH_SET_TRACE:
-            call_after_import(name, partial(_replace_set_trace, name), now=True)
+        catch_breakpoints(self.stop_at)
 
     def disown(self) -> None:
         """Leave the debuggers in a process that a task has forked to that process."""
         self._say = self._remote_io = None
-
-    def _on_breakpoint(self, *args: object, **kwargs: object) -> object:
-        if "PYTHONBREAKPOINT" in os.environ:  # the user wants another debugger, or none
-            return sys.__breakpointhook__(*args, **kwargs)
-        self.stop_at(sys._getframe(1))
-        return None
 
     # -- called by the I/O thread and by signal handlers ------------------------------------
 
@@ -197,12 +186,3 @@ class Debugging:
 
 debugging = Debugging()
 """The debuggers of this process."""
-
-
-def set_trace(frame: FrameType | None = None, *_: object, **__: object) -> None:
-    """Stop the calling function in the debugger, as `pdb.set_trace` does elsewhere."""
-    debugging.stop_at(frame if isinstance(frame, FrameType) else sys._getframe(1))
-
-
-def _replace_set_trace(name: str) -> None:
-    sys.modules[name].set_trace = set_trace  # type: ignore[attr-defined]

@@ -85,10 +85,27 @@ def begin_engine(alive_fd: int, *kept_fds: int) -> None:
     kept = {alive_fd, *kept_fds, *program.descriptors, *debugger_descriptors}
     for fd in open_descriptors() - kept:
         os.close(fd)
+    begin_worker(alive_fd)
+
+
+def begin_worker(alive_fd: int) -> None:
+    """Separate this fork from its program; `alive_fd` is a pipe that ends with its parent."""
+    assert program is not None
     internals.renew_thread_id()
     if program.resources is not None:
         program.resources.begin_worker(_warn)
     internals.become_worker(alive_fd)
+
+
+def name_worker(number: int) -> None:
+    """Give this process a name and a number from 1 up, as `multiprocessing.Pool` does.
+
+    Programs use them to choose a GPU, a scratch file or the row of a progress bar.
+    """
+    import multiprocessing  # only the workers of pools and maps need it
+
+    multiprocessing.current_process().name = f"PoolWorker-{number}"
+    internals.number_worker(number)
 
 
 def _warn(text: str) -> None:

@@ -12,8 +12,8 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator
 
-from parallelz.engine.slots import SLOT_VARIABLE
 from parallelz.serialize.modules.files import is_own_file
+from parallelz.settings import SLOT_VARIABLE
 from parallelz.system.processes.forks import library_with_threads, open_descriptors
 from parallelz.system.python import internals
 

@@ -29,30 +29,14 @@ def new_files(prefix: str = "") -> list[int]:
     return [open_fd(path, flags) for path in output_paths(prefix)]
 
 
-class CapturedDescriptor:
-    """Redirects a descriptor of this process to a file, and reads what arrives there.
+class OutputFile:
+    """Reads what is appended to a file, up to twice `bytes_max` at a time."""
 
-    Attributes
-    ----------
-    log
-        Leads to where the descriptor led before.
-    """
-
-    def __init__(self, number: int, file: int) -> None:
-        self._number, self._file = number, file
+    def __init__(self, file: int, bytes_max: int = STREAM_LENGTH_MAX) -> None:
+        self._file, self._bytes_max = file, bytes_max
         self._position = self._freed_position = 0
         self._tail = b""  # the bytes before that position
         self._decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
-        self.log = open(  # noqa: SIM115 - it lasts as long as the process
-            os.dup(number), "w", 1, "utf-8", "backslashreplace", closefd=False
-        )
-        self._appender = appender_of(file)
-        os.set_inheritable(file, False)  # noqa: FBT003
-        os.dup2(self._appender, number)
-
-    def restore(self) -> None:
-        """End the redirection."""
-        os.dup2(self.log.fileno(), self._number)
 
     def probe(self) -> tuple[Callable[[], bytes], bytes]:
         """Return a quick call, and what it returns as long as there is no new text."""
@@ -71,14 +55,45 @@ class CapturedDescriptor:
             self._position = self._freed_position = 0  # `> /dev/stderr` has emptied the file
             tail = b""
         size = max(os.fstat(file).st_size - self._position, 0)
-        head = read_at(file, min(size, STREAM_LENGTH_MAX), self._position)
-        skipped = max(size - 2 * STREAM_LENGTH_MAX, 0)
+        head = read_at(file, min(size, self._bytes_max), self._position)
+        skipped = max(size - 2 * self._bytes_max, 0)
         self._position += len(head) + skipped
         rest = read_at(file, size - len(head) - skipped, self._position)
         self._position += len(rest)
         self._tail = (tail + head + rest)[-_TAIL_BYTES:]
         self._free()
         return self._decode(plain(head)), skipped, self._decode(plain(rest))
+
+    def _free(self) -> None:
+        """Give back the memory of old text. Truncating would lose what arrives meanwhile."""
+        end = self._position - self._position % STREAM_LENGTH_MAX - STREAM_LENGTH_MAX
+        start, self._freed_position = self._freed_position, max(end, self._freed_position)
+        if end > start:
+            free_range(self._file, start, end)
+
+
+class CapturedDescriptor(OutputFile):
+    """Redirects a descriptor of this process to a file, and reads what arrives there.
+
+    Attributes
+    ----------
+    log
+        Leads to where the descriptor led before.
+    """
+
+    def __init__(self, number: int, file: int) -> None:
+        super().__init__(file)
+        self._number = number
+        self.log = open(  # noqa: SIM115 - it lasts as long as the process
+            os.dup(number), "w", 1, "utf-8", "backslashreplace", closefd=False
+        )
+        self._appender = appender_of(file)
+        os.set_inheritable(file, False)  # noqa: FBT003
+        os.dup2(self._appender, number)
+
+    def restore(self) -> None:
+        """End the redirection."""
+        os.dup2(self.log.fileno(), self._number)
 
     def separate(self) -> None:
         """Mark the end of a task's text."""
@@ -97,10 +112,3 @@ class CapturedDescriptor:
             if read_at(self._file, len(data), self._position) == data:
                 self._position += len(data)
                 self._tail = (self._tail + data)[-_TAIL_BYTES:]
-
-    def _free(self) -> None:
-        """Give back the memory of old text. Truncating would lose what arrives meanwhile."""
-        end = self._position - self._position % STREAM_LENGTH_MAX - STREAM_LENGTH_MAX
-        start, self._freed_position = self._freed_position, max(end, self._freed_position)
-        if end > start:
-            free_range(self._file, start, end)

@@ -6,15 +6,18 @@ import importlib.util
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 
 from parallelz.engine.isolation import inheriting
-from parallelz.engine.runtime.output import output
 from parallelz.errors import RemoteError
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.system.output.last_words import quote
 
 is_replacement = False
 """Whether this engine was started to replace another."""
+
+last_lines: list[Callable[[], str]] = [str]
+"""Has the function that quotes what the running task has written last."""
 
 
 def add_hint(error: BaseException) -> None:
@@ -39,7 +42,7 @@ def add_hint(error: BaseException) -> None:
             " here. Import the module by its full name."
         )
     elif isinstance(error, subprocess.CalledProcessError | subprocess.TimeoutExpired):
-        if lines := quote([_text(error.stdout), _text(error.stderr)]) or output.last_lines():
+        if lines := quote([_text(error.stdout), _text(error.stderr)]) or last_lines[0]():
             error.add_note(lines)
     elif is_replacement and isinstance(error, NameError):
         _add_variable_hint(error)

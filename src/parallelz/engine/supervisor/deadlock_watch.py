@@ -1,17 +1,17 @@
 """Ends a forked worker of a map that waits for a thread of the program, which it lacks.
 
-The supervisor looks, and not the engine, because the waiting call may hold the GIL.
+Its parent looks, and not the worker, because the waiting call may hold the GIL.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from typing import Protocol
 
-from parallelz.engine.isolation import inheriting
-from parallelz.engine.supervisor.children import Child
 from parallelz.system.processes.native_threads import endless_waits, handles_any
 from parallelz.system.processes.process_signals import signals_named
+from parallelz.system.unsharing.resources import ProgramResources
 
 PERIOD_S = 1.0
 SIGNAL_WAIT_MAX_S = 30.0
@@ -27,25 +27,40 @@ _REASON_WITH_HANDLER = f"{REASON}. If it waits that long for a signal, use paral
 STUCK_REASONS = (REASON, _REASON_WITH_HANDLER)
 
 
+class Watched(Protocol):
+    """A worker, as its parent knows it."""
+
+    pid: int
+
+    def end(self, reason: str, now_s: float, /) -> None:
+        """Kill it."""
+
+
 class DeadlockWatch:
     """Ends an engine if all threads of its task wait for each other at two looks in a row.
 
     If a signal handler could end the wait, the engine gets `SIGNAL_WAIT_MAX_S`.
+
+    Parameters
+    ----------
+    resources
+        Those of the program. None: the workers are not the forks of a map.
+    own_thread_count
+        How many threads of each worker stay awake whatever its task does.
     """
 
-    def __init__(self) -> None:
-        resources = inheriting.resources()
+    def __init__(self, resources: ProgramResources | None, own_thread_count: int) -> None:
+        self._own_thread_count = own_thread_count
         self._due_s = 0.0 if resources is not None and resources.has_threads else math.inf
         self._waits: dict[int, tuple[list[str], float]] = {}  # and since when, by pid
 
-    def tick(self, children: Iterable[Child], now_s: float) -> float:
+    def tick(self, children: Iterable[Watched], now_s: float) -> float:
         """Look if it is time; return when to look again."""
         if now_s >= self._due_s:
             self._due_s = now_s + PERIOD_S
             before, self._waits = self._waits, {}
             for child in children:
-                # The one thread that stays awake is the engine's I/O thread.
-                waits = endless_waits(child.pid, awake_count=1)
+                waits = endless_waits(child.pid, awake_count=self._own_thread_count)
                 earlier, since_s = before.get(child.pid, ([], now_s))
                 if not waits or waits != earlier:
                     since_s = now_s

@@ -12,6 +12,8 @@ from parallelz.system.memory.limits import OomCounter, available_bytes
 from parallelz.system.processes import descendants, process_memory
 from parallelz.system.processes.process_signals import SIGKILL
 
+OUT_OF_MEMORY = "killed by signal 9 (SIGKILL), because the system ran out of memory"
+
 CHECK_PERIOD_S = 0.5
 DYING_S = 30.0  # a process takes seconds to give back hundreds of gigabytes
 
@@ -52,7 +54,7 @@ class MemoryWatch:
         self._unexplained_count -= 1
         child.killed_bytes = max(child.peak_bytes - child.started.held_bytes, 1)
         earlier = _held_before(child, child.peak_bytes)
-        return f"killed by signal 9 (SIGKILL), because the system ran out of memory{earlier}"
+        return OUT_OF_MEMORY + earlier
 
     def measure(self, children: Collection[Child]) -> EnginesMeasured:
         """Return what engines use, and what is left."""

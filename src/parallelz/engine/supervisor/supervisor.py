@@ -150,7 +150,7 @@ class Supervisor:
         self._children: dict[SessionId, Child] = {}
         self._gone: set[SessionId] = set()  # ended and not replaced
         self._memory = MemoryWatch(plan.options.memory_limit)
-        self._deadlocks = DeadlockWatch()
+        self._deadlocks = DeadlockWatch(inheriting.resources(), own_thread_count=1)
         self._has_failed = False  # the last engine died and is not replaced
         self._successors: list[_Successor] = []
         self._can_start = False  # at least one engine has finished its startup

@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.inheriting import finish_worker
 from parallelz.engine.runtime.namespace import Namespace, current_shell, main_module
 from parallelz.protocol.states import RETIRED
@@ -14,7 +15,6 @@ from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.setups.stack import setups
 from parallelz.system.processes.commands import import_from_working_directory
-from parallelz.system.python import internals
 from parallelz.system.python.lending import lenders
 
 
@@ -36,15 +36,8 @@ def retain_setups(clients: list[str], pools: list[str]) -> None:
 
 
 def name_worker(first_id: int = 0) -> None:
-    """Give this process a name and a number from 1 up, as `multiprocessing.Pool` does.
-
-    Programs use them to choose a GPU, a scratch file or the row of a progress bar.
-    """
-    import multiprocessing  # only the engines of a pool need it
-
-    process, number = multiprocessing.current_process(), lenders[0].engine_id - first_id + 1
-    process.name = f"PoolWorker-{number}"
-    internals.number_worker(number)
+    """Name this engine as a worker of a pool whose first engine has this id."""
+    inheriting.name_worker(lenders[0].engine_id - first_id + 1)
 
 
 def enter_directory(path: str) -> None:

@@ -1,31 +1,29 @@
 """Keeps what tasks leave in an engine from taking the memory of later tasks.
 
-Python collects reference cycles by the number of objects, whatever their size. So the engine
-looks at its own size between tasks, and collects when it has grown. What remains are frames
-that are kept for the debugger, variables, or a leak.
+What remains after the `garbage` is collected are frames that are kept for the debugger,
+variables, or a leak.
 """
 
 from __future__ import annotations
 
-import gc
 import math
 import os
 import time
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.tasks.garbage import (
+    GROWTH_BYTES,
+    LOOK_PERIOD_S,
+    Garbage,
+    free_garbage,
+    is_short,
+)
 from parallelz.serialize.functions.initializers import after_step, before_step
 from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.system.calls import find_malloc_trim
-from parallelz.system.machine.cores import usable_core_count
-from parallelz.system.memory.limits import available_bytes
 from parallelz.system.processes.process_memory import own_pages, private_bytes, resident_bytes
 
-LOOK_PERIOD_S = 0.005  # a look takes microseconds, and tasks fill some megabytes meanwhile
 NOISE_BYTES = 1024**2
-GROWTH_BYTES = 32 * 1024**2
-PAUSE_FACTOR = 50  # between collections, in multiples of their time, unless memory is short
-SHORT_FACTOR = 4
 STEP_SHARE = 0.01  # of the limit
 
 
@@ -47,8 +45,9 @@ class Leftovers:
         self.turn_s = math.inf
         self._log = log
         self._limit = limit or math.inf
-        self._look_s = self._collect_s = 0.0
-        self._first_bytes = self._held_bytes = self._clean_bytes = private_bytes()
+        self._look_s = 0.0
+        self._first_bytes = self._held_bytes = private_bytes()
+        self._garbage = Garbage(self._first_bytes, self._limit)
         self._leak = Leak(self._limit, self._first_bytes)
         self._variables = Variables() if limit else None
         self._publish()
@@ -63,11 +62,9 @@ class Leftovers:
             kept.tick(now_s)  # the engine's own frames may still refer to dropped errors
         size = private_bytes()
         self.turn_s = LOOK_PERIOD_S if size > self._held_bytes + NOISE_BYTES else math.inf
-        self._clean_bytes = min(self._clean_bytes, size)
-        if self._may_have_garbage(size, now_s):
-            size = self._collect()
+        size = self._garbage.collect_if_grown(size, now_s)
         if kept.charge(size - self._held_bytes) > GROWTH_BYTES:
-            size = self._collect()
+            size = self._garbage.collect()
         self._held_bytes = size
         self.make_room()
         is_leaking = self._variables is not None and self._is_leaking(self._variables)
@@ -84,36 +81,19 @@ class Leftovers:
         """Drop the frames of failed tasks if memory is short; called from any thread."""
         nbytes = debugging.kept.nbytes
         if nbytes > NOISE_BYTES and (
-            resident_bytes(os.getpid()) > self._limit or _is_short(nbytes)
+            resident_bytes(os.getpid()) > self._limit or is_short(nbytes)
         ):
             debugging.kept.clear("memory was short")
-            _free_garbage()
+            free_garbage()
             self._held_bytes = max(self._held_bytes - nbytes, self._first_bytes)
             self._publish()
-
-    def _may_have_garbage(self, size: int, now_s: float) -> bool:
-        """Return whether a collection is worth its time."""
-        growth = size - self._clean_bytes
-        return growth > GROWTH_BYTES and (
-            now_s >= self._collect_s
-            or size + SHORT_FACTOR * growth > self._limit
-            or _is_short(growth)
-        )
-
-    def _collect(self) -> int:
-        """Free all garbage; return the size afterwards."""
-        cpu_s = time.thread_time()
-        _free_garbage()
-        self._collect_s = time.monotonic() + PAUSE_FACTOR * (time.thread_time() - cpu_s)
-        self._clean_bytes = private_bytes()
-        return self._clean_bytes
 
     def _is_leaking(self, variables: Variables) -> bool:
         frames_bytes = debugging.kept.nbytes
         if not self._leak.has_grown(self._held_bytes - frames_bytes):
             return False
         if self._leak.is_critical(self._held_bytes - frames_bytes, _passing_bytes()):
-            self._held_bytes = self._collect()
+            self._held_bytes = self._garbage.collect()
         size = self._held_bytes - frames_bytes
         is_critical = self._leak.is_critical(size, _passing_bytes())
         self._leak.note(size)
@@ -122,16 +102,6 @@ class Leftovers:
     def _publish(self) -> None:
         left_bytes = self._held_bytes - self._first_bytes
         self._log.note_memory(self._held_bytes, left_bytes, debugging.kept.allowed_bytes)
-
-
-def _free_garbage() -> None:
-    gc.collect()
-    find_malloc_trim()(0)
-
-
-def _is_short(nbytes: int) -> bool:
-    """Return whether the host would miss so much memory, if each engine held it."""
-    return available_bytes() < (SHORT_FACTOR + usable_core_count()) * nbytes
 
 
 def _passing_bytes() -> int:

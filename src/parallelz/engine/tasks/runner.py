@@ -6,8 +6,7 @@ import contextlib
 import itertools
 import math
 import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import cache, partial
 from types import CoroutineType
@@ -18,23 +17,25 @@ from parallelz.engine.isolation import forked
 from parallelz.engine.isolation.draws import DrawWatch
 from parallelz.engine.isolation.seeded_data import with_own_arguments
 from parallelz.engine.isolation.seeding import borrowed, end_streams, seeded, stream_suspended
+from parallelz.engine.runtime import hints
 from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.engine.tasks.actors import actors
+from parallelz.engine.tasks.chunks import ChunkCaller, is_unmet
 from parallelz.engine.tasks.monitor import TaskMonitor
 from parallelz.engine.tasks.thread_pools import call_with_threads
 from parallelz.engine.tasks.tracing import Tracing
 from parallelz.engine.tasks.workqueue import QueuedTask
-from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
+from parallelz.errors import UnknownFunction
 from parallelz.ids import SessionId, TaskId, program_of
 from parallelz.pitfalls.unseeded import watch_new_generators
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
 from parallelz.protocol.safe_strings import arguments_text, sendable_text
 from parallelz.serialize import inputs, payload, writable_arrays
-from parallelz.serialize.exceptions import FailedItem, describe
+from parallelz.serialize.exceptions import describe
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.module_state.patching import module_state
 from parallelz.serialize.modules.bundles import NO_MODULES
@@ -110,12 +111,12 @@ class Runner:
         self.tracing = Tracing()
         self.is_forked = self.is_disturbed = False
         self._client_id = SessionId("")  # whose task ran last
-        self._items: Iterator[object] = iter(())  # first arguments of the running chunk
+        self._chunks = ChunkCaller(lambda count: output.add_facts(failed_count=count))
         self.failed_arguments: Sequence[object] = ()
-        self._earlier_values: list[object] | None = None  # of a chunk whose next item failed
         self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
         self._draws = DrawWatch(self.after_task, lambda text: output.add_facts(warning=text))
+        hints.last_lines[:] = [output.last_lines]
         module_state.tell_client = lambda text: output.add_facts(warning=text)
         self.monitor = TaskMonitor(self.after_task, self._running_key)
 
@@ -183,7 +184,7 @@ class Runner:
         if isinstance(error, Exception) and shell is not None and shell.call_pdb:  # %pdb on
             debugging.stop_at_error(error)
         self.monitor.note_error(error)
-        earlier, self._earlier_values = self._earlier_values, None
+        earlier = self._chunks.take_earlier_values()
         item = -1 if earlier is None else len(earlier)
         if task.function is None or not task.function.mode.partial_chunks:
             earlier = None
@@ -196,7 +197,7 @@ class Runner:
             info, pickled = describe(error, files_to_skip(), earlier)
             ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
             info = ErrorInfo(ename, evalue, text, item, _text_of_item(arguments, item))
-            retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
+            retry_after_s = _retry_after_s(error) if is_unmet(error) else None
         except BaseException:  # noqa: BLE001 - an interrupt, or an odd exception class
             info, pickled, retry_after_s = _named(error), None, None
         self.running = None
@@ -233,7 +234,7 @@ class Runner:
     def suspended(self) -> Iterator[None]:
         """Suspend the running task while other tasks run in the block."""
         self.is_disturbed = True
-        before = self.running, self._items
+        before = self.running, self._chunks.items
         patch = module_state.patch
         modules, restore_setups = importable.modules or NO_MODULES, setups.restorer()
         try:
@@ -242,7 +243,7 @@ class Runner:
         finally:
             module_state.use(None)
             importable.use(modules)
-            self.running, self._items = before
+            self.running, self._chunks.items = before
         if self.running is not None:
             if self.running.session_id != self._client_id:
                 self._serve(self.running.session_id)
@@ -261,7 +262,7 @@ class Runner:
         of a chunk, the process does not run the remaining items.
         """
         self.is_forked = self.is_disturbed = True
-        deque(self._items, maxlen=0)
+        self._chunks.disown()
 
     @property
     def has_to_interrupt(self) -> bool:
@@ -401,54 +402,11 @@ class Runner:
                 return with_values(*resolve_references(items, {}, self._main.names)[0])
 
         call = with_own_arguments(function) if copies else function
-        self._items = iter(sequences[0])
         try:
-            columns = (self._items, *sequences[1:])
-            count = len(sequences[0])
-            collect = self._outcomes if kwargs.get("return_exceptions") else self._values
-            values = collect(call, columns, count)
-            # Checking each value would slow down the chunks of very short calls.
-            first = next((each for each in values if type(each) is not FailedItem), None)
-            if type(first) is not CoroutineType:
-                return values
-            with event_loop.running_together(values) as result_of:
-                return collect(result_of, [range(len(values))], count)
+            return_exceptions = bool(kwargs.get("return_exceptions"))
+            return self._chunks.call(call, sequences, return_exceptions=return_exceptions)
         finally:
-            self._items = iter(())
             self._main.settle()
-
-    def _values(
-        self, function: Callable[..., object], columns: Sequence[Iterable[object]], count: int
-    ) -> list[object]:
-        """Call the function for each item; note which item fails."""
-        values: list[object] = []
-        try:
-            values.extend(map(function, *columns))
-            if len(values) < count and not self.is_forked:
-                raise RuntimeError("the function raised StopIteration")  # `map` swallowed it
-        except BaseException:
-            self._earlier_values = values
-            event_loop.discard(values)
-            raise
-        return values
-
-    def _outcomes(
-        self, function: Callable[..., object], columns: Sequence[Iterable[object]], _count: int
-    ) -> list[object]:
-        """Call the function for each item; return its values, with a `FailedItem` per error."""
-        results: list[object] = []
-        failed_count = 0
-        for items in zip(*columns, strict=False):
-            try:
-                results.append(function(*items))
-            except Exception as error:
-                if self.is_forked or _is_unmet(error):  # then the whole chunk goes elsewhere
-                    raise
-                add_hint(error)
-                results.append(FailedItem.of(error, files_to_skip()))
-                failed_count += 1
-                output.add_facts(failed_count=failed_count)
-        return results
 
 
 def _text_of_item(arguments: Sequence[Any], item: int) -> str:
@@ -504,17 +462,6 @@ def note_copy(function: DefinedFunction, since_s: float) -> None:
     """Count the time for the data of a map's task, and tell the client if it is too much."""
     if function.copies and (share := function.copy_time.add(since_s)):
         output.add_facts(copy_share=share)
-
-
-def _is_unmet(error: BaseException) -> bool:
-    """Return whether the task refuses this engine but may run on another.
-
-    An `UnmetDependency` that another task raised, and that reached this one through a client,
-    is an ordinary error.
-    """
-    return isinstance(error, UnmetDependency) and not isinstance(
-        error, ImpossibleDependency | RemoteError
-    )
 
 
 def _retry_after_s(error: BaseException) -> float:

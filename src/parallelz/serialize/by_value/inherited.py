@@ -224,6 +224,10 @@ class Heritage:
         if self.has(old):
             self._objects[id(old)] = partial(_same, new)
 
+    def objects(self) -> list[object]:
+        """Return the objects that forks can be referred to."""
+        return [each() for each in self._objects.values()]
+
     def has(self, obj: object) -> bool:
         """Return whether forks have this very object."""
         found = self._objects.get(id(obj))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import io
 import pickle
+from functools import cached_property, partial
 from itertools import chain
 from typing import Any, cast
 
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, loaded_with
+from parallelz.serialize.map_data.records import RecordReader
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.dataframes import copy_of_table, is_plain_table
@@ -17,6 +19,7 @@ from parallelz.serialize.reducers.shared import is_handle, shared_owner
 from parallelz.serialize.reducers.table import imported_class, serializers
 from parallelz.serialize.reducers.tensors import is_shared_tensor
 from parallelz.serialize.writable_arrays import writable_arguments
+from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.signals.signal_errors import has_dumped
 
 Row = tuple[object, ...]
@@ -43,22 +46,59 @@ def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
 
 def copied(rows: list[Row]) -> list[Row]:
     """Return one copy of these rows, with the same references between their objects."""
-    objects = {id(each): each for each in chain(*rows) if type(each) not in SIMPLE_TYPES}
-    if all(map(is_plain, objects.values())):
-        copies = {key: plain_copy(each) for key, each in objects.items()}
+    return Copier().copy(rows)
+
+
+class Copier:
+    """Does `copied` for the rows of one map, and remembers what it learns of their classes."""
+
+    def __init__(self) -> None:
+        self._records = RecordReader()
+        self._file, self._buffers = io.BytesIO(), list[pickle.PickleBuffer]()
+
+    def copy(self, rows: list[Row]) -> list[Row]:
+        """Return a copy; without pickle, if the arguments hold no further objects."""
+        copies: dict[int, object] = {}
+        for each in chain(*rows):
+            if type(each) not in SIMPLE_TYPES and id(each) not in copies:
+                if (made := self._shallow_copy(each)) is None:
+                    return self._unpickled(rows)
+                copies[id(each)] = made
         return [(*[copies.get(id(each), each) for each in row],) for row in rows]
-    file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
-    pickler = _WithinProcess(file, buffers.append, leaves_clients=False)
-    with by_file(VALUE_BYTES_MAX):
-        is_dumped = has_dumped(pickler, rows)
-    if not is_dumped:  # `dump` tries dill, or says which part is at fault
+
+    def _shallow_copy(self, value: Any) -> object:  # noqa: ANN401 - any object
+        kind = type(value)
+        if kind is dict or kind is list:
+            fields = chain(value, value.values()) if kind is dict else value
+            return value.copy() if SIMPLE_TYPES.issuperset(map(type, fields)) else None
+        if is_plain(value):
+            return plain_copy(value)
+        holder = self._records.holder_of(value)
+        is_flat = holder is not None and SIMPLE_TYPES.issuperset(map(type, holder.fields))
+        return holder.rebuilt([*holder.fields]) if holder and is_flat else None
+
+    @cached_property
+    def _pickler(self) -> _WithinProcess:
+        return _WithinProcess(self._file, self._buffers.append, leaves_clients=False)
+
+    def _unpickled(self, rows: list[Row]) -> list[Row]:
+        pickler = self._pickler
+        try:
+            with collection_paused(), by_file(VALUE_BYTES_MAX):
+                if has_dumped(pickler, rows):
+                    own = [memoryview(bytearray(each.raw())) for each in self._buffers]
+                    load = partial(pickle.loads, self._file.getvalue(), buffers=own)
+                    made: list[Row] = loaded_with(pickler.outside, load)
+                    return made
+        finally:
+            pickler.memo, pickler.outside = {}, []
+            self._buffers.clear()
+            self._file.seek(0)
+            self._file.truncate()
+        del self._pickler  # it has stopped in the middle of a frame
+        # `dump` tries dill, or says which part is at fault.
         calls = (cast("Any", payload.load(*payload.dump((PLAIN, row, {})))) for row in rows)
         return [writable_arguments(call[1]) for call in calls]
-    own = [memoryview(bytearray(each.raw())) for each in buffers]
-    made: list[Row] = loaded_with(
-        pickler.outside, lambda: pickle.loads(file.getvalue(), buffers=own)
-    )
-    return made
 
 
 class _WithinProcess(DataPickler):

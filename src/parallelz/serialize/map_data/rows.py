@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
-from parallelz.serialize.map_data.copying import Row, copied
+from parallelz.serialize.map_data.copying import Copier, Row
 from parallelz.serialize.map_data.records import Holder
 from parallelz.serialize.map_data.shared_values import (
     SharedLoader,
@@ -54,6 +54,7 @@ class Rows:
     def __init__(self, source: RowSource, shared: Payload | None) -> None:
         self.copies = source.copies
         self._source, self._shared, self._columns = source, shared, source.columns
+        self._copier = Copier()
         self._placeholders = {key: SharedValue(n) for n, key in enumerate(source.shared_ids)}
 
     @cached_property
@@ -84,13 +85,15 @@ class Rows:
             rows = [(*[each[number] for each in self._columns],) for (number,) in rows]
             if not self.copies:
                 return rows
+            if self._shared is None:
+                return self._copier.copy(rows)
         if self.copies and self._shared is not None:
             collect_before_load(self._loader.object_bytes)
         with collection_paused():
             if self._placeholders:
                 rows = with_placeholders(rows, self._placeholders, {}, self._source.depth)
             if self._columns:
-                rows = copied(rows)
+                rows = self._copier.copy(rows)
             return self._with_shared(rows) if self._shared else rows
 
     def _with_shared(self, rows: list[Row]) -> list[Row]:

@@ -282,6 +282,11 @@ def wait_or_kill(processes: Collection[Process], wait_s: float) -> None:
         _wait(send(ProcessTree().below(left), SIGKILL), END_GRACE_S / 2)
 
 
+def end(processes: Iterable[Process], wait_s: float = END_GRACE_S) -> None:
+    """Send SIGTERM to processes, and kill those that still run after this time."""
+    wait_or_kill(send(processes, signal.SIGTERM), wait_s)
+
+
 def kill_before_trackers(pids: Iterable[int], wait_s: float) -> None:
     """Kill processes, but let resource trackers finish; they do when the others are gone."""
     processes = [*filter(None, map(find, pids))]

@@ -13,7 +13,7 @@ import sys
 import traceback
 import warnings
 import weakref
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from types import BuiltinFunctionType, FrameType
 from typing import Any, Protocol
 
@@ -69,7 +69,7 @@ def closed_in_workers(file: object) -> None:
 
 def private_descriptors() -> set[int]:
     """Return the file descriptors of these sockets and pipes."""
-    return {each.fileno() for each in _private if not getattr(each, "closed", False)} - {-1}
+    return {each.fileno() for each in [*_private] if not getattr(each, "closed", False)} - {-1}
 
 
 def _disown_all() -> None:
@@ -141,7 +141,11 @@ def library_with_threads() -> str:
 
 
 def fork_program(
-    run: Callable[[], int], kept: Container[int] = (), log: int | None = None
+    run: Callable[[], int],
+    kept: Container[int] = (),
+    log: int | None = None,
+    *,
+    own: Collection[int] = (),
 ) -> int:
     """Call a function in a fork, in a new session, and exit with its value; return the pid.
 
@@ -154,6 +158,8 @@ def fork_program(
         The file descriptors that stay open, except those of clients and clusters.
     log
         Replaces the standard output and error.
+    own
+        Descriptors that were opened for this fork. They stay open, also if they are private.
     """
     wait_for_imports()
     flush_streams()  # or both processes would write what is buffered
@@ -177,7 +183,7 @@ def fork_program(
             os.dup2(log, 2)
             sys.stdout = sys.stderr = open(2, "w", buffering=1, closefd=False)  # noqa: SIM115
         others = {fd for fd in open_descriptors() - debugger_descriptors if fd not in kept}
-        _blank({0} | others | private_descriptors())
+        _blank(({0} | others | private_descriptors()).difference(own))
         code = run()
     except BaseException:  # noqa: BLE001 - it must not return into the program
         traceback.print_exc()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pickle
 import signal
+import threading
 
 from parallelz.system.python.internals import getsignal
 
@@ -51,3 +52,11 @@ def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
         pass_on_signal_error(error)
         return False
     return True
+
+
+def pass_on_interrupt(error: BaseException) -> None:
+    """Raise an error again if it comes from a signal. Only the main thread gets Ctrl-C."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if is_main and isinstance(error, KeyboardInterrupt):
+        raise error
+    pass_on_signal_error(error)

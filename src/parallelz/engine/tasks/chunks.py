@@ -1,0 +1,111 @@
+"""Calls the function of a map for each item of a chunk."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import CoroutineType
+
+from parallelz.engine.runtime.hints import add_hint
+from parallelz.engine.runtime.user_frames import files_to_skip
+from parallelz.errors import ImpossibleDependency, RemoteError, UnmetDependency
+from parallelz.serialize.exceptions import FailedItem
+from parallelz.system.python import event_loop
+
+
+class ChunkCaller:
+    """Runs the chunks of one process, and notes which item has failed.
+
+    Parameters
+    ----------
+    count_failures
+        Called with the number of items of the running chunk that have returned an exception.
+
+    Attributes
+    ----------
+    items
+        The first arguments of the running chunk that are left.
+    """
+
+    def __init__(self, count_failures: Callable[[int], object]) -> None:
+        self._count_failures = count_failures
+        self.items: Iterator[object] = iter(())
+        self._earlier_values: list[object] | None = None
+        self._is_forked = False
+
+    def call(
+        self,
+        function: Callable[..., object],
+        sequences: Sequence[Sequence[object]],
+        *,
+        return_exceptions: bool,
+    ) -> list[object]:
+        """Return the results of the items; coroutines among them run together."""
+        self.items = iter(sequences[0])
+        try:
+            columns = (self.items, *sequences[1:])
+            count = len(sequences[0])
+            collect = self._outcomes if return_exceptions else self._values
+            values = collect(function, columns, count)
+            # Checking each value would slow down the chunks of very short calls.
+            first = next((each for each in values if type(each) is not FailedItem), None)
+            if type(first) is not CoroutineType:
+                return values
+            with event_loop.running_together(values) as result_of:
+                return collect(result_of, [range(len(values))], count)
+        finally:
+            self.items = iter(())
+
+    def take_earlier_values(self) -> list[object] | None:
+        """Return the results before the item that has just failed; None if none has."""
+        earlier, self._earlier_values = self._earlier_values, None
+        return earlier
+
+    def disown(self) -> None:
+        """Run no further item, in a process that the running one has forked."""
+        self._is_forked = True
+        deque(self.items, maxlen=0)
+
+    def _values(
+        self, function: Callable[..., object], columns: Sequence[Iterable[object]], count: int
+    ) -> list[object]:
+        """Call the function for each item; note which item fails."""
+        values: list[object] = []
+        try:
+            values.extend(map(function, *columns))
+            if len(values) < count and not self._is_forked:
+                raise RuntimeError("the function raised StopIteration")  # `map` swallowed it
+        except BaseException:
+            self._earlier_values = values
+            event_loop.discard(values)
+            raise
+        return values
+
+    def _outcomes(
+        self, function: Callable[..., object], columns: Sequence[Iterable[object]], _count: int
+    ) -> list[object]:
+        """Call the function for each item; return its values, with a `FailedItem` per error."""
+        results: list[object] = []
+        failed_count = 0
+        for items in zip(*columns, strict=False):
+            try:
+                results.append(function(*items))
+            except Exception as error:
+                if self._is_forked or is_unmet(error):  # then the whole chunk goes elsewhere
+                    raise
+                add_hint(error)
+                results.append(FailedItem.of(error, files_to_skip()))
+                failed_count += 1
+                self._count_failures(failed_count)
+        return results
+
+
+def is_unmet(error: BaseException) -> bool:
+    """Return whether the task refuses this engine but may run on another.
+
+    An `UnmetDependency` that another task raised, and that reached this one through a client,
+    is an ordinary error.
+    """
+    return isinstance(error, UnmetDependency) and not isinstance(
+        error, ImpossibleDependency | RemoteError
+    )

@@ -1,0 +1,67 @@
+"""Says whether a map can run on bare forks. The answer never depends on times or earlier maps.
+
+Where a guess sends a map to the cluster, it only starts more slowly. Where a guess misses
+something, the worker has a simpler version of the feature.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+
+from parallelz.parallel_map.map_call import PLAIN_FLAGS
+from parallelz.parallel_map.placement import Placement
+from parallelz.pool.start_methods import is_kernel_or_engine, wants_forks
+from parallelz.serialize.by_value.walk import functions_in, used_by
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.system.files.descriptors import open_files_max
+from parallelz.system.processes.fork_links import has_file_size_limit
+from parallelz.system.processes.forks import FORKS_SAFELY
+
+is_allowed = True
+"""Tests set this to False, to run the same maps on a forked cluster."""
+
+FILES_PER_WORKER = 6
+OTHER_FILES_COUNT = 256
+
+_CLUSTER_WORDS = {
+    "Client",  # `Client()` in a task should reach the other workers
+    "UnmetDependency",  # such a task is tried on other workers
+    "breakpoint",  # a cluster has IPython's debugger, and a bare fork only pdb
+    "set_trace",
+}
+
+_THREADED_LIBRARIES = ("polars", "jax", "tensorflow", "duckdb")
+
+
+def why_not_bare(placement: Placement) -> str:
+    """Return why a map needs a cluster, as far as that shows without a look at its data."""
+    call = placement.call
+    if placement.block is not None:
+        return "it is in a block of `using`"
+    if call.cluster_options is not None or placement.options.keys() != {"n"}:
+        return "it has cluster options"
+    if flags := call.given_flags.keys() - PLAIN_FLAGS:
+        return f"it has the option {min(flags)}"
+    if not (FORKS_SAFELY and wants_forks(call.context)) or is_kernel_or_engine():
+        return "its workers are not forks"
+    if not is_allowed:
+        return "bare forks are switched off"
+    if has_file_size_limit():
+        return "the size of files is limited"
+    if FILES_PER_WORKER * placement.options["n"] + OTHER_FILES_COUNT > open_files_max():
+        return "the program may not open enough files"
+    # Tasks return tables of polars, and one crashes. Unpickling has started polars' threads by
+    # then, so the program could no longer fork a new worker. A supervisor can.
+    if call.return_exceptions and (found := sys.modules.keys() & _THREADED_LIBRARIES):
+        return f"{min(found)} may start threads before a crashed worker is replaced"
+    if words := _CLUSTER_WORDS.intersection(_words_in(call.f)):
+        return f"its code names {min(words)}"
+    return ""
+
+
+def _words_in(function: object) -> Iterable[str]:
+    for each in functions_in(function, used_by):
+        if is_own(each.__globals__.get("__name__")):
+            yield from facts_of(each.__code__).words

@@ -1,0 +1,188 @@
+"""Turns what bare forks leave on their board and in their files into the results of a map."""
+
+from __future__ import annotations
+
+import pickle
+from itertools import chain, compress
+from typing import TYPE_CHECKING, Any
+
+from parallelz.errors import RemoteError
+from parallelz.parallel_map.bare.board import FIRST_NUMBER, RECORDED, UNFINISHED
+from parallelz.parallel_map.bare.processes import Child
+from parallelz.parallel_map.bare.records import FRAMES, ITEM, MESSAGE, Records
+from parallelz.parallel_map.bare.worker import Job
+from parallelz.protocol.states import directory_warning, skipped_breakpoint
+from parallelz.serialize import payload
+from parallelz.serialize.exceptions import FailedItem, take_earlier_values
+from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.item_loader import load_items
+from parallelz.serialize.map_data.copy_time import CopiesNotice
+from parallelz.serialize.writable_arrays import with_writable_arrays
+from parallelz.system.memory.gc_pause import collection_paused
+from parallelz.system.output import footer, log_relay
+from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.signals.signal_errors import pass_on_interrupt
+
+if TYPE_CHECKING:
+    from parallelz.parallel_map.bare.failures import Failure
+
+
+class Collector:
+    """The outcomes of the tasks of one map.
+
+    Attributes
+    ----------
+    failures
+        By task, in the order of their arrival.
+    failed_count
+        Also counts the failed items of chunks that return exceptions.
+    warnings
+        The texts that workers have sent, by their topics.
+    """
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        self._count = len(job.board.states)
+        self._values: list[Any] = [None] * self._count
+        self._is_stored = bytearray(self._count)  # in `_values` or `failures`
+        self.failures: dict[int, Failure] = {}
+        self.failed_count = 0
+        self.warnings: dict[str, str] = {}
+        self._copies_notice = CopiesNotice()
+        self._has_skipped_breakpoint = False
+
+    def read(self, child: Child) -> None:
+        """Take the new records of a worker."""
+        read_only: list[int] = []
+        for records in child.reader.read(has_ended=child.exit is not None):
+            if records.kind == MESSAGE:
+                topic, *details = pickle.loads(records.bodies[0])
+                self._take_message(topic, details, records.tasks[0], child)
+            else:
+                self._store(records, child)
+                read_only += records.tasks if records.kind == FRAMES else ()
+            del records
+            self._make_writable(read_only, keeps_last=True)
+        self._make_writable(read_only, keeps_last=False)
+
+    def _make_writable(self, tasks: list[int], *, keeps_last: bool) -> None:
+        """Copy read-only arrays, but not before the reader has freed their part of the file."""
+        while len(tasks) > keeps_last:
+            task = tasks.pop(0)
+            self._values[task] = with_writable_arrays(self._values[task])
+
+    def _store(self, records: Records, child: Child) -> None:
+        head = child.reader.head
+        try:
+            with collection_paused():
+                if records.kind == ITEM:
+                    values: Any = with_writable_arrays(load_items(records.bodies, head))
+                else:
+                    values = [payload.load(records.bodies[0], records.frames, are_ours=True)]
+        except BaseException as error:  # noqa: BLE001 - code of the user's classes may exit
+            pass_on_interrupt(error)
+            if len(records.tasks) == 1:
+                self.fail(
+                    records.tasks[0],
+                    _failures().unloadable(self._job, child, records.tasks[0], error),
+                )
+            else:
+                for task, body in zip(records.tasks, records.bodies, strict=True):
+                    self._store(Records(ITEM, [task], [body]), child)
+            return
+        if self._job.chunksize > 1 and self._job.call.return_exceptions:
+            values = [self._with_errors(each, child) for each in values]
+        stored, is_stored = self._values, self._is_stored
+        for task, value in zip(records.tasks, values, strict=True):
+            stored[task] = value
+            is_stored[task] = RECORDED
+
+    def _with_errors(self, chunk: list[object], child: Child) -> list[object]:
+        self.failed_count += sum(type(each) is FailedItem for each in chunk)
+        return [
+            _failures().rebuilt(self._job, child, each) if type(each) is FailedItem else each
+            for each in chunk
+        ]
+
+    def _take_message(self, topic: str, details: list[Any], task: int, child: Child) -> None:
+        match topic:
+            case "failure":
+                self.fail(task, _failures().raised(self._job, child, task, *details))
+            case "warning":
+                self.warnings[details[0]] = details[0]
+            case "directory":
+                text = directory_warning(name_of(self._job.call.f), child.number, details[0])
+                self.warnings.setdefault(topic, text)
+            case "copies":
+                self._copies_notice.show(details[0])
+            case "log":
+                with footer.hidden():
+                    log_relay.handle(details)
+            case "breakpoint" if not self._has_skipped_breakpoint:
+                self._has_skipped_breakpoint = True
+                write_safely("stderr", skipped_breakpoint(details[0]))
+            case _:
+                pass
+
+    def fail(self, task: int, failure: Failure) -> None:
+        """Record that a task has failed, unless it has an outcome already."""
+        if not self.has_outcome(task):
+            self.failures[task] = failure
+            self.failed_count += 1
+            self._is_stored[task] = self._job.board.states[task] = RECORDED
+
+    def has_outcome(self, task: int) -> bool:
+        """Return whether a task has a result or a failure that cannot be lost any more."""
+        return bool(self._is_stored[task]) or self._job.board.states[task] >= FIRST_NUMBER
+
+    def take_numbers(self) -> None:
+        """Take the results that are on the board now."""
+        states = bytes(self._job.board.states)
+        self._job.board.copy_numbers(states, self._values)
+        are_numbers = int.from_bytes(states.translate(bytes(FIRST_NUMBER).ljust(256, b"\1")))
+        are_stored = are_numbers | int.from_bytes(self._is_stored)
+        self._is_stored[:] = are_stored.to_bytes(self._count)
+
+    def missing(self) -> list[int]:
+        """Return the tasks that lack an outcome after `take_numbers`."""
+        if UNFINISHED not in self._is_stored:
+            return []
+        return [task for task, is_stored in enumerate(self._is_stored) if not is_stored]
+
+    def done_count(self) -> int:
+        """Return how many items have ended, also if their results are still unread."""
+        states = self._job.board.states
+        count = (self._count - bytes(states).count(UNFINISHED)) * self._job.chunksize
+        if states[-1] != UNFINISHED:  # the last chunk may be shorter
+            count -= self._job.chunksize - len(self._job.items_of(self._count - 1))
+        return count
+
+    def values(self) -> list[object]:
+        """Return the results of all items, with exceptions in place of those that failed."""
+        for task, failure in self.failures.items():
+            errors = [failure.error] * len(self._job.items_of(task))
+            self._values[task] = errors if self._job.chunksize > 1 else failure.error
+        return self._values if self._job.chunksize == 1 else [*chain(*self._values)]
+
+    def finished(self, states: bytes) -> dict[int, object]:
+        """Return the results by the numbers of their items, without exceptions.
+
+        Only tasks count that had ended when the board had these states. A task that was
+        interrupted later may have caught that, and returned nonsense.
+        """
+        found: dict[int, object] = {}
+        for task in filter(self._is_stored.__getitem__, compress(range(self._count), states)):
+            values = [self._values[task]] if self._job.chunksize == 1 else self._values[task]
+            if task in self.failures:
+                values = take_earlier_values(self.failures[task].error)
+            found.update(zip(self._job.items_of(task), values, strict=False))
+        if self._job.call.return_exceptions:  # then chunks have errors among their values
+            found = {k: each for k, each in found.items() if not isinstance(each, RemoteError)}
+        with_writable_arrays(found)
+        return found
+
+
+def _failures() -> Any:  # noqa: ANN401 - a module
+    from parallelz.parallel_map.bare import failures  # slow to import
+
+    return failures

@@ -1,0 +1,115 @@
+"""Builds the errors of a map on bare forks, with the texts and notes of a client."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from parallelz.client.performance.stacks import stack_lines
+from parallelz.client.results.failure_table import add_item_note, note_on
+from parallelz.engine.stacks import parse_dump
+from parallelz.engine.supervisor.children import cause_of
+from parallelz.engine.supervisor.memory_watch import OUT_OF_MEMORY
+from parallelz.errors import EngineError, SerializationError
+from parallelz.ids import EngineId
+from parallelz.options.values import size_text
+from parallelz.parallel_map.bare import worker
+from parallelz.parallel_map.bare.board import NO_TASK, UNFINISHED
+from parallelz.parallel_map.bare.processes import Child
+from parallelz.parallel_map.bare.worker import Job
+from parallelz.parallel_map.map_errors import ANSWER_TIMEOUT_S, note_longest
+from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.safe_strings import text_of
+from parallelz.protocol.states import memory_explanation
+from parallelz.serialize.exceptions import FailedItem
+from parallelz.serialize.functions.cache import name_of
+from parallelz.system.files import read_at
+from parallelz.system.memory.limits import usable_memory_bytes
+from parallelz.system.output.last_words import last_text, quote
+from parallelz.system.processes import stack_dumps
+
+_POLL_PERIOD_S = 0.01
+
+
+class Failure(NamedTuple):
+    """Why a task has no result, and which items that concerns."""
+
+    error: Exception
+    info: ErrorInfo
+    items: range
+
+
+def rebuilt(job: Job, child: Child, failed: FailedItem) -> Exception:
+    """Return the exception that a worker has described."""
+    where = {"method": name_of(job.call.f), "host": socket.gethostname(), "pid": child.pid}
+    return failed.rebuild(EngineId(child.number), **where)
+
+
+def raised(job: Job, child: Child, task: int, failed: FailedItem, place: int) -> Failure:
+    """Return the failure of a task that has raised an error; -1: not at a place in a chunk."""
+    items = job.items_of(task)
+    items = items if place < 0 else items[place : place + 1]
+    return _failure(job, rebuilt(job, child, failed), failed.error, items)
+
+
+def unloadable(job: Job, child: Child, task: int, cause: BaseException) -> Failure:
+    """Return the failure of a task whose result the program cannot unpickle."""
+    error = SerializationError(
+        f"the result of task {task}, from engine {child.number}, cannot be made here:"
+        f" {type(cause).__name__}: {text_of(cause)}"
+    )
+    error.__cause__ = cause
+    return _failure(job, error, ErrorInfo("SerializationError", str(error)), job.items_of(task))
+
+
+def died(job: Job, child: Child, *, is_out_of_memory: bool, was_alone: bool) -> Failure:
+    """Return the failure of the task whose worker has died."""
+    error = death_of(
+        child, _memory_cause(child, was_alone=was_alone) if is_out_of_memory else ""
+    )
+    return _failure(job, error, ErrorInfo("EngineError", str(error)), job.items_of(child.task))
+
+
+def death_of(child: Child, cause: str = "") -> EngineError:
+    """Return the error that says how a worker has ended, and what it has written last."""
+    assert child.exit is not None
+    cause = cause or child.end_reason or cause_of(child.exit.code)
+    words = quote([*map(last_text, child.output_files)])
+    text = f"engine {child.number} (pid {child.pid} on {socket.gethostname()}) is gone: {cause}"
+    return EngineError(f"{text}\n{words}" if words else text)
+
+
+def _memory_cause(child: Child, *, was_alone: bool) -> str:
+    assert child.exit is not None
+    sizes = (
+        f"had reached {size_text(child.exit.peak_bytes)}, and the limit for all processes is"
+        f" {size_text(usable_memory_bytes())}"
+    )
+    return f"{OUT_OF_MEMORY}. {memory_explanation(sizes, was_alone=was_alone)}"
+
+
+def _failure(job: Job, error: Exception, info: ErrorInfo, items: range) -> Failure:
+    error.add_note(note_on(items))
+    add_item_note(error, job.data.columns)
+    return Failure(error, info, items)
+
+
+def note_longest_task(error: BaseException, job: Job, children: Sequence[Child]) -> None:
+    """Show on an error which task has run longest, and the lines at which it is."""
+    busy = (each for each in children if each.task != NO_TASK)
+    if not (running := [each for each in busy if job.board.states[each.task] == UNFINISHED]):
+        return
+    child = max(running, key=lambda each: each.running_s)
+    items, running_s = job.items_of(child.task), child.running_s
+    stack_dumps.request(child.pid)
+    text, give_up_s = b"", time.monotonic() + ANSWER_TIMEOUT_S
+    while time.monotonic() < give_up_s:
+        time.sleep(_POLL_PERIOD_S)
+        before, text = text, read_at(job.stack_file, os.fstat(job.stack_file).st_size, 0)
+        if text and text == before:
+            break
+    lines = stack_lines(parse_dump(text, "", [worker.__file__]))
+    note_longest(error, items, job.data.columns, running_s, lines)

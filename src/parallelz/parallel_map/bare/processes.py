@@ -1,0 +1,194 @@
+"""The processes of a map on bare forks, as their program sees them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+
+from parallelz.engine.supervisor.pausing import Pauser
+from parallelz.parallel_map.bare.board import BUSY_S, IS_DEBUGGED, NO_TASK, PID, STARTED_S, TASK
+from parallelz.parallel_map.bare.output import streams_in
+from parallelz.parallel_map.bare.records import RecordReader, Staging
+from parallelz.parallel_map.bare.worker import Descriptors, Job, Worker
+from parallelz.settings import PARENT_CHECK_PERIOD_S, SLOT_VARIABLE
+from parallelz.system.memory.memory_files import appender_of, new_memory_file
+from parallelz.system.processes import children, descendants
+from parallelz.system.processes.descendants import OWNER_VARIABLE, Process, ProcessTree
+from parallelz.system.processes.fork_links import (
+    PrivateFile,
+    interrupts_blocked,
+    new_pipe,
+    readable_among,
+)
+from parallelz.system.processes.forks import fork_program, wait_for
+from parallelz.system.processes.parenthood import is_orphan
+from parallelz.system.processes.process_groups import signal_group
+from parallelz.system.processes.process_signals import SIGKILL, send_signal
+
+GRACE_S = 2.0
+"""From the interrupt of a task, or the kill of its program, to the kill of its worker."""
+
+
+class Child:
+    """One worker, from before its fork until the program has read all that it has left.
+
+    Attributes
+    ----------
+    exit
+        How it has ended; None while it runs.
+    end_reason
+        Why the program has killed it; "" if it has not.
+    """
+
+    def __init__(self, job: Job, number: int) -> None:
+        self._job, self.number, self.pid = job, number, 0
+        self.row = job.board.row_of(number)
+        self.exit: children.Exit | None = None
+        self.end_reason = ""
+        self._files: list[PrivateFile] = []
+
+    def start(self, tasks: Sequence[int], kept: Collection[int], owner: str) -> None:
+        """Fork the worker, which inherits the descriptors that are `kept`."""
+        for name in ("results", "stdout", "stderr"):
+            self._files.append(PrivateFile(appender_of(new_memory_file(f"parallelz-{name}"))))
+        records, *self.output_files = (each.fd for each in self._files)
+        staging = Staging()
+        self.reader, self.streams = (
+            RecordReader(records, staging),
+            streams_in(self.output_files),
+        )
+        self.bell, its_bell = new_pipe()
+        self._files += (self.bell, its_bell)
+        its_lifeline, lifeline = new_pipe()
+        self._files += (its_lifeline, lifeline)
+        own = Descriptors(records, *self.output_files, its_bell.fd, its_lifeline.fd)  # type: ignore[call-arg]
+        job, program_pid = self._job, os.getpid()
+        self.row[TASK], self.row[BUSY_S] = NO_TASK, 0
+
+        def work(restore_signals: Callable[[], object]) -> int:
+            restore_signals()
+            variables = {
+                SLOT_VARIABLE: str(self.number),
+                OWNER_VARIABLE: f"{owner}-{os.getpid()}",
+            }
+            return Worker(job, self.number, own, staging).run(tasks, variables, program_pid)
+
+        common = {*job.dealer.descriptors, job.stack_file, job.terminal} - {None}
+        with interrupts_blocked() as restore:
+            self.pid = fork_program(partial(work, restore), kept, own={*own, *common})  # type: ignore[arg-type]
+            self.row[PID] = self.pid
+        its_bell.close()
+        its_lifeline.close()
+
+    @property
+    def task(self) -> int:
+        """The task that it has started last, or `NO_TASK`."""
+        return int(self.row[TASK])
+
+    @property
+    def running_s(self) -> float:
+        """How long ago that task has started."""
+        return time.monotonic() - float(self.row[STARTED_S])
+
+    def hear_bell(self) -> None:
+        """Empty its pipe; close that if the worker has, which is then about to end."""
+        with contextlib.suppress(BlockingIOError):
+            if not os.read(self.bell.fd, 65536):
+                self.bell.close()
+
+    def has_ended(self, *, waits: bool = False) -> bool:
+        """Return whether the process has ended. Its programs then get SIGTERM."""
+        if self.exit is None:
+            try:
+                self.exit = children.reap(self.pid, waits=waits)
+            except ChildProcessError:  # the program ignores SIGCHLD, or has reaped it
+                self.exit = children.Exit(0)
+            if self.exit is not None:
+                self.row[PID] = self.row[IS_DEBUGGED] = 0
+                signal_group(self.pid, signal.SIGTERM)
+        return self.exit is not None
+
+    def signal(self, number: int) -> None:
+        """Send it a signal, unless it has ended."""
+        if self.pid and not self.has_ended():
+            with contextlib.suppress(ProcessLookupError):
+                send_signal(self.pid, number)
+
+    def end(self, reason: str, now_s: float = 0.0) -> None:
+        """Kill it."""
+        self.end_reason = reason
+        self.signal(SIGKILL)
+
+    def close(self) -> None:
+        """Kill it unless it has ended, and close its files."""
+        try:
+            if self.pid and self.exit is None:
+                self.signal(SIGKILL)
+                self.has_ended(waits=True)
+        finally:
+            for each in self._files:
+                each.close()
+
+
+def programs_of(pids: Iterable[int], owner: str, since_s: float) -> list[Process]:
+    """Return the processes that workers have started, also if those have ended.
+
+    Parameters
+    ----------
+    owner, since_s
+        To find daemons; see `ProcessTree.family`. "": only those below the workers.
+    """
+    tree = ProcessTree()
+    return tree.below(
+        each for pid in pids for each in tree.family(pid, owner and f"{owner}-{pid}", since_s)
+    )
+
+
+class Guard:
+    """A fork that acts while the program cannot: when that is stopped, and when it is killed.
+
+    The workers are in sessions of their own, so that Ctrl-C spares their programs, and so the
+    terminal's Ctrl-Z misses them, too. After a kill, the kernel sends SIGTERM to each worker's
+    group. The guard ends the processes that have left their group, or ignore that signal.
+    """
+
+    def __init__(self, job: Job, owner: str, since_s: float) -> None:
+        self._job, self._owner, self._since_s = job, owner, since_s
+        self._pid, self._program_pid = 0, os.getpid()
+
+    def start(self) -> None:
+        """Fork the guard."""
+        its_lifeline, self._lifeline = new_pipe()
+        with contextlib.closing(its_lifeline), interrupts_blocked():
+            try:
+                watch = partial(self._watch, its_lifeline.fd)
+                self._pid = fork_program(watch, own=[its_lifeline.fd])
+            except OSError:  # too many processes; the results do not need it
+                self._lifeline.close()
+
+    def _watch(self, lifeline: int) -> int:
+        rows = [*map(self._job.board.row_of, range(self._job.worker_count))]
+        pauser = Pauser(self._program_pid)
+        while True:
+            is_closed = readable_among([lifeline], PARENT_CHECK_PERIOD_S)
+            pids = [int(row[PID]) for row in rows if row[PID]]
+            if is_closed or is_orphan(self._program_pid):
+                break
+            pauser.follow(pids, time.monotonic())
+        pauser.resume()
+        workers = [each for each in map(descendants.find, pids) if each is not None]
+        descendants.end([*workers, *programs_of(pids, self._owner, self._since_s)], GRACE_S)
+        return 0
+
+    def stop(self) -> None:
+        """Kill the guard, if it runs."""
+        pid, self._pid = self._pid, 0
+        if pid:
+            with contextlib.suppress(ProcessLookupError):
+                send_signal(pid, SIGKILL)
+            wait_for(pid)
+            self._lifeline.close()

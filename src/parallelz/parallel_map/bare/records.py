@@ -1,0 +1,213 @@
+"""The file in memory to which a bare fork appends its results and messages.
+
+Small results first gather in a `Staging` area, because a write takes longer than a short task.
+Each result is in one of the two before the next task starts, and both outlast the worker. So a
+crash costs only the running task. The program frees each part of the file when it has read it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import pickle
+import struct
+import threading
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from parallelz.parallel_map.bare.board import shared_bytes
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame, new_block
+from parallelz.system.files import read_at
+from parallelz.system.memory.memory_files import free_range
+from parallelz.system.processes.fork_links import append_parts, read_into
+
+ITEM, HEAD, FRAMES, MESSAGE = range(4)
+"""The kinds of records: a small result from `ItemPickler`, the head of the items that follow, a
+result with its frames, and a pickled tuple, whose first item says what it is about."""
+
+WAKE_BYTES = 256 * 1024
+"""With less unread data, the program need not look before its next turn."""
+
+_HEADER = struct.Struct("=BqQ")  # the kind, the task, and the length of the rest
+_LENGTH = struct.Struct("=Q")
+_READ_BYTES = 128 * 1024
+_STAGED_BYTES_MAX = 4 * INLINE_BYTES_MAX
+
+
+class Staging:
+    """Shared memory for the latest small results of a worker. Create it before the fork.
+
+    Attributes
+    ----------
+    length
+        Its only item says how many bytes of `records` are complete.
+    """
+
+    def __init__(self) -> None:
+        memory = shared_bytes(_LENGTH.size + _STAGED_BYTES_MAX)
+        self.length, self.records = memory[: _LENGTH.size].cast("Q"), memory[_LENGTH.size :]
+
+
+class RecordWriter:
+    """Appends the records of a worker. Only `tell` is for other threads, too.
+
+    Parameters
+    ----------
+    file
+        A descriptor that appends.
+    bell
+        A pipe that wakes the program.
+    """
+
+    def __init__(self, file: int, staging: Staging, bell: int) -> None:
+        self._file, self._bell = file, bell
+        self._staged, self._staged_length = staging.records, staging.length
+        self._lock = threading.RLock()  # because a large record may take several writes
+        self._unannounced_bytes = 0
+
+    def write_item(self, task: int, item: bytes) -> None:
+        """Append a small result."""
+        record = _HEADER.pack(ITEM, task, len(item)) + item
+        start = self._staged_length[0]
+        if start + len(record) > _STAGED_BYTES_MAX:
+            self.flush()
+            self._write(ITEM, task, [item])
+        else:
+            self._staged[start : start + len(record)] = record
+            self._staged_length[0] = start + len(record)
+
+    def flush(self) -> None:
+        """Move the small results to the file, where the program can read them."""
+        if length := self._staged_length[0]:
+            self._append([self._staged[:length]], length)
+            self._staged_length[0] = 0
+
+    def write_head(self, head: bytes) -> None:
+        """Append what belongs in front of the next items."""
+        self.flush()
+        self._write(HEAD, 0, [head])
+
+    def write_frames(self, task: int, data: bytes, frames: Sequence[Sequence[Frame]]) -> None:
+        """Append the payload of a result. Each frame is given as its parts."""
+        lengths = [sum(memoryview(part).nbytes for part in parts) for parts in frames]
+        table = struct.pack(f"={len(frames) + 2}Q", len(frames) + 1, len(data), *lengths)
+        self._write(FRAMES, task, [table, data, *(part for parts in frames for part in parts)])
+
+    def tell(self, *message: object, task: int = 0) -> None:
+        """Append a message, and wake the program."""
+        self._write(MESSAGE, task, [pickle.dumps(message, 5)])
+        self.wake_program()
+
+    def _write(self, kind: int, task: int, parts: Sequence[Frame]) -> None:
+        nbytes = sum(memoryview(part).nbytes for part in parts)
+        self._append([_HEADER.pack(kind, task, nbytes), *parts], nbytes)
+
+    def _append(self, parts: Sequence[Frame], nbytes: int) -> None:
+        with self._lock:
+            append_parts(self._file, parts)
+        self._unannounced_bytes += nbytes
+        if self._unannounced_bytes > WAKE_BYTES:
+            self.wake_program()
+
+    def wake_program(self) -> None:
+        """Make the program read the file now."""
+        self._unannounced_bytes = 0
+        with contextlib.suppress(OSError):  # it has enough reasons to wake, or is gone
+            os.write(self._bell, b"\0")
+
+    def disown(self) -> None:
+        """Prepare a process that a task has forked, which may still log or warn."""
+        self._lock, self._bell = threading.RLock(), -1
+
+
+class Records(NamedTuple):
+    """Records of one kind that follow each other. Only items come in groups."""
+
+    kind: int
+    tasks: list[int]
+    bodies: list[bytes]  # of `FRAMES`: the data of the payload
+    frames: Sequence[memoryview] = ()
+
+
+class RecordReader:
+    """Reads the records of one worker.
+
+    Attributes
+    ----------
+    head
+        What belongs in front of the items that `read` has just yielded.
+    """
+
+    def __init__(self, file: int, staging: Staging) -> None:
+        self._file, self._staging = file, staging
+        self._position = self._freed_position = 0
+        self.head = b""
+
+    def read(self, *, has_ended: bool) -> Iterator[Records]:
+        """Yield the complete records that are new; if the worker has ended, staged ones, too.
+
+        If the caller does not ask for the next ones, as after Ctrl-C, it gets the same again.
+        """
+        size = os.fstat(self._file).st_size
+        while found := self._next(size):
+            records, end = found
+            if records.kind == HEAD:
+                self.head = records.bodies[0]
+            else:
+                yield records
+            self._position = end
+            del found, records
+            self._free()
+        if has_ended and (length := self._staging.length[0]):
+            yield self._items(bytes(self._staging.records[:length]))[0]
+            self._staging.length[0] = 0
+
+    def _next(self, size: int) -> tuple[Records, int] | None:
+        """Return the next records and their end, unless they reach beyond this size."""
+        start = self._position + _HEADER.size
+        if start > size:
+            return None
+        kind, task, length = _HEADER.unpack(read_at(self._file, _HEADER.size, self._position))
+        if start + length > size:
+            return None
+        if kind == ITEM:
+            nbytes = min(max(_READ_BYTES, _HEADER.size + length), size - self._position)
+            return self._items(read_at(self._file, nbytes, self._position))
+        if kind == FRAMES:
+            data, *frames = self._frames(start)
+            return Records(kind, [task], [bytes(data)], frames), start + length
+        return Records(kind, [task], [bytes(self._block(start, length))]), start + length
+
+    def _items(self, data: bytes) -> tuple[Records, int]:
+        tasks: list[int] = []
+        items: list[bytes] = []
+        end, header_bytes, unpack = 0, _HEADER.size, _HEADER.unpack_from
+        while (start := end + header_bytes) <= len(data):
+            kind, task, length = unpack(data, end)
+            if kind != ITEM or start + length > len(data):
+                break
+            end = start + length
+            tasks.append(task)
+            items.append(data[start:end])
+        return Records(ITEM, tasks, items), self._position + end
+
+    def _frames(self, start: int) -> list[memoryview]:
+        (count,) = _LENGTH.unpack(read_at(self._file, _LENGTH.size, start))
+        table = read_at(self._file, count * _LENGTH.size, start + _LENGTH.size)
+        position, frames = start + _LENGTH.size + len(table), []
+        for (length,) in _LENGTH.iter_unpack(table):
+            frames.append(self._block(position, length))
+            position += length
+        return frames
+
+    def _block(self, position: int, length: int) -> memoryview:
+        block = new_block(length)
+        read_into(self._file, block, position)
+        return block
+
+    def _free(self) -> None:
+        end = self._position - self._position % mmap.PAGESIZE
+        if end - self._freed_position > WAKE_BYTES:
+            free_range(self._file, self._freed_position, end)
+            self._freed_position = end

@@ -1,0 +1,271 @@
+"""Gives each task of a bare fork its function and its items, as fresh as on an engine.
+
+The forks have inherited both. So a task gets a copy only of what it could change, and the
+worker makes that copy itself, with the code that a forked engine uses.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence, Set
+from itertools import islice
+from types import FunctionType
+from typing import Any
+
+from parallelz.errors import SerializationError
+from parallelz.options.map_mode import FRESH_LOOP_MODE
+from parallelz.parallel_map.map_call import MapCall
+from parallelz.pitfalls.linter import Linter
+from parallelz.pool.inheritance import brings_members
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, for_many_readers
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.captured import Survey, may_change, members_of
+from parallelz.serialize.by_value.contents import CODE, Contents
+from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
+from parallelz.serialize.by_value.walk import attributes_of_class, walk
+from parallelz.serialize.functions.cache import DefinitionCache, name_of
+from parallelz.serialize.functions.definitions import (
+    DefinedFunction,
+    Definition,
+    FunctionTable,
+    define,
+)
+from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
+from parallelz.serialize.map_data.copying import Row
+from parallelz.serialize.map_data.rows import Rows, RowSource
+from parallelz.serialize.map_data.shared_values import SharedPickles, with_placeholders
+from parallelz.serialize.map_data.sharing import (
+    SAMPLE_STEP_MIN,
+    Sharing,
+    has_stand_ins,
+    objects_of,
+)
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.mutable_members import overlap
+from parallelz.serialize.payload import PLAIN, Payload
+from parallelz.serialize.reducers.mapped_arrays import by_file
+from parallelz.serialize.reducers.table import MAIN_MODULES, copied_generators
+from parallelz.serialize.setups.engine_names import EngineNames
+from parallelz.system.memory.gc_pause import collection_paused
+
+
+class NeedsCluster(Exception):
+    """The data of a map needs what only a client does. The text says why."""
+
+
+class TaskData:
+    """The function and the items of one map. Create it just before the fork.
+
+    Attributes
+    ----------
+    heritage
+        Lets results refer to the classes and functions of the program.
+    rows
+        Copies the items of a task. None: tasks get the inherited ones.
+    classes
+        The pickled classes that `rows` needs, for `class_cache.bring`.
+
+    Raises
+    ------
+    NeedsCluster
+        If copies in the workers would not be like those of engines.
+    """
+
+    def __init__(self, call: MapCall) -> None:
+        self._call, self._function = call, call.f
+        self.columns: Sequence[Any] = call.sequences
+        self._linter = Linter(EngineNames())
+        self._linter.mode = mode = FRESH_LOOP_MODE._replace(copies=bool(call.copy))
+        self._definition: Definition | None = None  # of a function that each task gets anew
+        self._has_generators = False
+        self._shared_values: Sequence[object] = ()
+        self.rows: Rows | None = None
+        self.classes: list[tuple[Any, bytes]] = []
+        if has_stand_ins([*self.columns, [self._function]]):
+            raise NeedsCluster("its function or its items belong to a cluster")
+        # A plain function stays the inherited one, with its closure, as its globals do.
+        self._is_copied = is_copied = (
+            call.copy and type(call.f) is not FunctionType and may_change(call.f)
+        )
+        others = [*_own_code(), *(_code_and_handles_in(call.f) if is_copied else ())]
+        self.heritage = Heritage([call.f, *self.columns], others, mode=mode, may_overlap=False)
+        with (
+            collection_paused(),
+            comparing(Comparison(self.heritage)),
+            by_file(INLINE_BYTES_MAX),
+        ):
+            if call.copy and any(map(_needs_copies, self.columns)):
+                self._plan_rows()
+            if is_copied:
+                self._define_function()
+
+    # -- in the program --------------------------------------------------------------------
+
+    def _plan_rows(self) -> None:
+        plan = _RowPlan(self._function, self.columns, self._linter, self.heritage)
+        self._has_generators = plan.has_generators()
+        shared = plan.shared_values()
+        source = RowSource(
+            columns=self.columns,
+            shared_ids=[*shared.placeholders],
+            copies=True,
+            depth=shared.depth,
+        )
+        self._shared_values = shared.values
+        self.classes = [(each.digest, each.data) for each in shared.classes.values()]
+        index, *buffers = shared.joined().buffers
+        pickles = Payload(b"", [index, *for_many_readers(buffers)]) if shared.values else None
+        self.rows = Rows(source, pickles)
+
+    def _define_function(self) -> None:
+        with comparing(None):
+            survey = Survey()
+            found = walk(self._function, survey.code_in, inside=lambda _: ())
+            code = tuple(each for each in found if issubclass(type(each), CODE))
+            if overlap(survey.members(), members_of(code)):
+                raise NeedsCluster("its function carries data that it also reads as a global")
+        self._definition = _held_once(self._checked_definition())
+
+    def _checked_definition(self) -> Definition:
+        function, linter = self._function, self._linter
+        found = None if self._is_copied else Comparison(self.heritage).reference(function)
+        if found is None or type(function) is FunctionType:
+            definition = linter.checking(DefinitionCache().definition_of, function)
+        else:
+            definition = define(name_of(function), linter.checking(payload.dump, found))
+        linter.check_function(function, definition, linter.mode)
+        return definition
+
+    def check(self, *, is_seeded: bool) -> None:
+        """Give the warnings that a client would give. The workers may be running."""
+        function, columns, linter = self._function, self.columns, self._linter
+        linter.check_indirect_reads(function, columns, is_seeded=is_seeded, are_forks=True)
+        linter.check_map(function, columns, is_seeded=is_seeded, are_forks=True)
+        if (
+            self._definition is None
+        ):  # the forks have the function, even if it cannot be pickled
+            with comparing(Comparison(self.heritage)), contextlib.suppress(SerializationError):
+                self._checked_definition()
+        name = name_of(function)
+        if self._shared_values:
+            linter.check_unsent(name, [(PLAIN, (*self._shared_values,), {})], 2, function)
+        rows = islice(
+            zip(*columns, strict=True), None if self._has_generators else SAMPLE_STEP_MIN
+        )
+        linter.check_unsent(name, [(PLAIN, row, {}) for row in rows], 1, function)
+
+    # -- in a worker -----------------------------------------------------------------------
+
+    def defined_function(self) -> DefinedFunction | None:
+        """Return what makes a function for each task; None: tasks call the inherited one."""
+        if self._definition is None:
+            return None
+        table = FunctionTable(self.heritage.names)
+        for each in (*self._definition.parts, self._definition):
+            table.define(each.digest, each.name, *each.payload, [k.digest for k in each.parts])
+        return table.find(self._definition.digest)
+
+
+class _RowPlan(Sharing):
+    """Finds what the rows share, for forks that copy the rest of each row themselves."""
+
+    def __init__(
+        self, function: object, columns: Sequence[Any], linter: Linter, heritage: Heritage
+    ) -> None:
+        super().__init__(columns, linter.checking, copies=True)
+        self._heritage = heritage
+        with comparing(None):
+            self._members = members_of(function)
+
+    def has_generators(self) -> bool:
+        """Return whether a sample of the rows has random generators."""
+        copied_generators.clear()
+        self._read(self._sample)
+        return bool(copied_generators)
+
+    def shared_values(self) -> SharedPickles:
+        """Return the values that are pickled once for all rows, or raise NeedsCluster."""
+        sample = self._read(self._sample)
+        if not sample.is_complete:
+            raise NeedsCluster("an item cannot be pickled")  # a client says which part
+        if self._overlaps_function(self._rows()):
+            raise NeedsCluster("its items are part of data that its function uses")
+        if sample.size.nbytes < SMALL_BYTES_MAX:
+            return SharedPickles()
+        shared, records = self._shared(), dict[int, object]()
+        rows = (
+            with_placeholders(self._rows(), shared.placeholders, records)
+            if shared.values
+            else []
+        )
+        is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
+        if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
+            return deeper[0]
+        if is_entangled and shared.nbytes > VALUE_BYTES_MAX:
+            raise NeedsCluster("its items refer to parts of large data that they share")
+        return SharedPickles() if is_entangled else shared
+
+    def _comparison(self) -> Comparison:
+        return Comparison(self._heritage)
+
+    def _overlaps_function(self, rows: Iterable[Row]) -> bool:
+        groups = objects_of(rows) if self._members else ()
+        with comparing(None):
+            return any(overlap(self._members, members_of(k, is_carried=True)) for k in groups)
+
+    @property
+    def _function_ids(self) -> Set[int]:
+        return self._members.keys()
+
+    @property
+    def _copies_small_arrays(self) -> bool:
+        return True
+
+
+def _needs_copies(column: Any) -> bool:  # noqa: ANN401 - a list, tuple, range or array
+    if hasattr(column, "dtype") and (column.ndim > 1 or column.dtype.fields):
+        return True  # its items are views of it
+    return brings_members(column)
+
+
+def _own_code() -> Iterator[object]:
+    """Yield the user's classes and their methods, without a search of all objects."""
+    waiting: list[type] = [object]
+    seen: set[int] = set()
+    own_modules = {*MAIN_MODULES, *user_modules.current().sources}
+    while waiting:
+        subclasses: list[type] = type.__subclasses__(waiting.pop())
+        for kind in subclasses:
+            if id(kind) not in seen:
+                seen.add(id(kind))
+                waiting.append(kind)
+                if (
+                    type(module := vars(kind).get("__module__", "")) is str
+                    and module in own_modules
+                ):
+                    yield kind
+                    yield from (
+                        k for k in attributes_of_class(kind).values() if type(k) is FunctionType
+                    )
+
+
+def _code_and_handles_in(function: object) -> list[object]:
+    """Return what a callable carries and its copies must share, such as closures and locks."""
+    handles: list[object] = []
+
+    def code_in(data: object) -> list[object]:
+        contents = Contents(data)
+        handles.extend(contents.opaque)
+        return [*contents.code]
+
+    return [*walk(function, code_in, inside=lambda _: ()), *handles]
+
+
+def _held_once(definition: Definition) -> Definition:
+    """Return a definition whose large frames take memory only once, for all workers."""
+    data, buffers = definition.payload
+    if definition.payload.nbytes > VALUE_BYTES_MAX:
+        buffers = for_many_readers(buffers)
+    parts = tuple(map(_held_once, definition.parts))
+    return Definition(definition.digest, definition.name, Payload(data, buffers), parts)

@@ -1,0 +1,395 @@
+"""A bare fork: runs tasks of one map until none is left, as a forked engine would."""
+
+from __future__ import annotations
+
+import contextlib
+import multiprocessing.util  # noqa: F401 - here, or each worker would import it
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from pathlib import Path
+from types import CoroutineType, FrameType
+from typing import Any, NamedTuple
+
+from parallelz.client.maps.seeds import Streams
+from parallelz.engine.debugger.hooks import catch_breakpoints
+from parallelz.engine.isolation import forked, inheriting
+from parallelz.engine.isolation.draws import DrawWatch
+from parallelz.engine.isolation.randomness import draw_other_numbers
+from parallelz.engine.isolation.seeded_data import with_own_arguments
+from parallelz.engine.isolation.seeding import borrowed, end_streams, seeded
+from parallelz.engine.runtime import hints
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.tasks.chunks import ChunkCaller
+from parallelz.engine.tasks.garbage import LOOK_PERIOD_S, Garbage
+from parallelz.engine.tasks.import_hooks import watch_imports
+from parallelz.engine.tasks.killed_programs import KilledPrograms
+from parallelz.parallel_map.bare.board import BUSY_S, RECORDED, STARTED_S, TASK, Board
+from parallelz.parallel_map.bare.dealer import Dealer
+from parallelz.parallel_map.bare.output import TaskMarks
+from parallelz.parallel_map.bare.records import RecordWriter, Staging
+from parallelz.parallel_map.bare.task_data import TaskData
+from parallelz.parallel_map.map_call import MapCall
+from parallelz.pitfalls.unseeded import watch_new_generators
+from parallelz.protocol.buffers import view_of
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.class_cache import bring
+from parallelz.serialize.exceptions import FailedItem
+from parallelz.serialize.item_pickler import ItemPickler
+from parallelz.serialize.map_data.copy_time import CopyTime
+from parallelz.serialize.payload import CHUNK, PLAIN
+from parallelz.serialize.reducers import files
+from parallelz.serialize.reducers.shared import warners
+from parallelz.system.machine.cores import cores
+from parallelz.system.memory.limits import offer_to_oom_killer
+from parallelz.system.output import log_relay
+from parallelz.system.processes import descendants, stack_dumps
+from parallelz.system.processes.fork_links import terminate_group_at_eof
+from parallelz.system.processes.forks import flush_streams
+from parallelz.system.processes.own_signals import call_in_children
+from parallelz.system.processes.parenthood import is_orphan
+from parallelz.system.processes.process_memory import private_bytes
+from parallelz.system.python import event_loop, internals
+from parallelz.system.python.joblib_hook import backend_of_engines, register_with_joblib
+from parallelz.system.python.lending import lenders
+from parallelz.system.signals.timers import stop_alarm
+from parallelz.system.unsharing.resources import ProgramResources
+from parallelz.transport import task_cluster
+
+SILENT_S = 5e-6
+"""A shorter task has hardly printed anything. If it has, its text joins that of the next."""
+
+CLASSES_COUNT_MAX = 16  # in front of each result; tasks may make a new class each
+
+
+class Job(NamedTuple):
+    """What all workers of a map have in common.
+
+    Attributes
+    ----------
+    worker_count, chunksize
+        As chosen for the map.
+    program_seeds
+        The modules whose generators the program has seeded.
+    variables
+        For the environment of each worker.
+    terminal
+        A descriptor of the terminal for a debugger. None: nobody could answer.
+    stack_file
+        Gets the stack of the worker that is asked for it. Its lock is for the terminal.
+    """
+
+    call: MapCall
+    worker_count: int
+    chunksize: int
+    data: TaskData
+    resources: ProgramResources
+    board: Board
+    dealer: Dealer
+    streams: Streams | None
+    program_seeds: Sequence[str]
+    variables: dict[str, str]
+    terminal: int | None
+    stack_file: int
+
+    def items_of(self, task: int) -> range:
+        """Return the numbers of the items of a task."""
+        first = task * self.chunksize
+        return range(first, min(first + self.chunksize, len(self.data.columns[0])))
+
+
+class Descriptors(NamedTuple):
+    """The files of one worker, and its ends of two pipes."""
+
+    records: int
+    stdout: int
+    stderr: int
+    bell: int  # wakes the program
+    lifeline: int  # ends with the program
+
+
+class Worker:
+    """The process that has just been forked. For libraries, it is an engine; see `Lender`."""
+
+    has_waiting_task = False
+
+    def __init__(self, job: Job, number: int, own: Descriptors, staging: Staging) -> None:
+        self._job, self.engine_id, self._own = job, number, own
+        self._row = job.board.row_of(number)
+        self._writer = RecordWriter(own.records, staging, own.bell)
+        self._warn = cache(partial(self._writer.tell, "warning"))
+        self._pickler, self._head = ItemPickler(has_head=True), b""
+        self._chunks = ChunkCaller(lambda _: None)
+        self._killed = KilledPrograms()
+        self._after_task: list[Callable[[], object]] = []
+        self._at_end = contextlib.ExitStack()
+        self._is_forked = False
+
+    def run(self, tasks: Sequence[int], variables: dict[str, str], program_pid: int) -> int:
+        """Run those of the tasks that the dealer gives this worker; return the exit status."""
+        terminate_group_at_eof(self._own.lifeline)
+        if is_orphan(program_pid):
+            return 1
+        self._begin(variables)
+        began_s = time.monotonic()
+        with self._at_end:
+            self._run_tasks(tasks)
+        self._row[BUSY_S] = time.monotonic() - began_s
+        end_streams()
+        # As on an engine, an error here concerns no item.
+        with contextlib.suppress(Exception):
+            if not self._job.board.is_stopped[0]:
+                inheriting.finish_worker(is_of_map=True)
+        self._marks.flush()
+        return 0
+
+    def _begin(self, variables: dict[str, str]) -> None:
+        job, own = self._job, self._own
+        offer_to_oom_killer()
+        self._marks = TaskMarks(own.stdout, own.stderr)
+        stack_dumps.serve(job.stack_file)
+        inheriting.begin_supervisor(job.data.heritage, job.resources, 0, job.worker_count)
+        os.environ.update(job.variables | variables)
+        draw_other_numbers()
+        warners[:] = [self._warn]
+        inheriting.begin_worker(own.lifeline)
+        inheriting.name_worker(self.engine_id + 1)
+        self._after_task = Main().after_task
+        self._after_task.remove(flush_streams)  # ours have no buffers
+        lenders[:] = [self]
+        watch_imports()
+        register_with_joblib(backend_of_engines)
+        log_relay.relay_from_fork(partial(self._writer.tell, "log"))
+        hints.last_lines[:] = [self._marks.last_lines]
+        catch_breakpoints(self._stop_at)
+        task_cluster.starters[:] = [cache(self._start_cluster)]
+        self._killed.install()
+        internals.call_before_programs(self._killed.note_start)
+        call_in_children(self._disown)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        self._garbage, self._directory = Garbage(private_bytes()), hints.working_directory()
+        self._classes = [bring(*each) for each in job.data.classes]
+        if job.streams is not None:
+            watch_new_generators(lambda: bool(borrowed), self._warn)
+        elif job.program_seeds:
+            DrawWatch(self._after_task, self._warn).follow(self, job.program_seeds)
+
+    def _disown(self) -> None:
+        """Prepare a process that a task has forked; it ends when it leaves the task."""
+        self._is_forked = True
+        lenders.clear()
+        task_cluster.starters.clear()
+        draw_other_numbers(unless_seeded=True)
+        self._chunks.disown()
+        self._writer.disown()
+        internals.clear_exit_handlers()
+
+    # -- tasks -----------------------------------------------------------------------------
+
+    def _run_tasks(self, tasks: Sequence[int]) -> None:
+        # Local names, because the shortest tasks take less time than this loop.
+        clock, is_stopped = time.monotonic, self._job.board.is_stopped
+        row, states, cells_of = self._row, self._job.board.states, self._job.board.cells.get
+        call, after_task = _Caller(self._job, self._chunks, self._writer).call, self._after_task
+        started_s = look_s = clock()
+        for number in self._job.dealer.numbers_for(self.engine_id):
+            if is_stopped[0]:
+                break
+            row[STARTED_S] = started_s
+            row[TASK] = task = tasks[number]
+            try:
+                value: Any = call(task)
+                if self._is_forked:
+                    forked.leave()
+                cell = cells_of(type(value))
+                if cell is None or (type(value) is int and value.bit_length() > 63):
+                    self._record(task, value)
+                else:
+                    for each in after_task:
+                        each()
+                    cell[1][task] = value
+                    states[task] = cell[0]
+            except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
+                self._fail(task, error)
+            before_s, started_s = started_s, clock()
+            if started_s - before_s > SILENT_S:
+                value = None  # it may be large
+                self._marks.end_task(task)
+                started_s = clock()
+            if started_s > look_s:
+                self._look(started_s)
+                look_s = started_s + LOOK_PERIOD_S
+        self._look(clock())
+
+    def _record(self, task: int, value: object) -> None:
+        """Append a result to the worker's file."""
+        if type(value) is CoroutineType:
+            value = event_loop.awaited(value)
+            if self._is_forked:
+                forked.leave()
+        pickler, writer = self._pickler, self._writer
+        if len(pickler.classes) > CLASSES_COUNT_MAX:
+            pickler.reset()
+        item = pickler.dump(value)
+        if item is None:
+            with files.copied():
+                data, buffers = payload.dump(value)
+        for each in self._after_task:
+            each()
+        if isinstance(item, bytes):
+            if pickler.head is not self._head:
+                writer.write_head(pickler.head)
+                self._head = pickler.head
+            writer.write_item(task, item)
+        else:
+            if item is None:
+                writer.write_frames(task, data, [[view_of(each)] for each in buffers])
+            else:
+                writer.write_frames(task, b"", [item])
+            pickler.release()
+        self._job.board.states[task] = RECORDED
+
+    def _fail(self, task: int, error: BaseException) -> None:
+        if self._is_forked:
+            forked.leave(error)
+        stop_alarm()
+        if not self._job.call.return_exceptions:
+            self._job.board.is_stopped[0] = True
+        earlier = self._chunks.take_earlier_values()
+        for each in self._after_task:
+            with contextlib.suppress(Exception):  # the task's own error comes first
+                each()
+        with contextlib.suppress(Exception):  # an odd class of exception
+            self._explain(error)
+        self._marks.end_task(task)
+        place = -1 if earlier is None else len(earlier)
+        self._writer.tell("failure", FailedItem.of(error, (), earlier), place, task=task)
+        self._job.board.states[task] = RECORDED
+
+    def _explain(self, error: BaseException) -> None:
+        if isinstance(error, subprocess.TimeoutExpired):
+            self._end_programs()  # `subprocess.run` has killed only its child, often a shell
+        elif self._killed.has_any:
+            error.add_note(self._killed.explanation(0))
+        self._killed.has_any = False
+        hints.add_hint(error)
+
+    def _end_programs(self) -> None:
+        """End the programs that the running task has started."""
+        age_s = time.monotonic() - self._row[STARTED_S] + descendants.tick_s()
+        since_s, owner = descendants.clock() - age_s, os.environ[descendants.OWNER_VARIABLE]
+        family = descendants.ProcessTree().family(os.getpid(), owner, since_s)
+        own = (each for each in family if each.started_s >= since_s)
+        descendants.end(each for each in own if not descendants.is_resource_tracker(each))
+
+    def _look(self, now_s: float) -> None:
+        """Deal with what the last tasks have left behind."""
+        stop_alarm()
+        self._writer.flush()
+        self._killed.has_any = False
+        self._garbage.collect_if_grown(private_bytes(), now_s)
+        if (directory := hints.working_directory()) != self._directory:
+            self._directory = directory
+            self._writer.tell("directory", directory)
+
+    # -- what libraries ask of an engine ---------------------------------------------------
+
+    @property
+    def running_id(self) -> str:
+        """See `Lender`."""
+        return f"{os.getpid()}-{int(self._row[TASK])}"
+
+    def after_each_task(self, function: Callable[[], object]) -> None:
+        """See `Lender`."""
+        if function not in self._after_task:
+            self._after_task.append(function)
+
+    def run_meanwhile(self, timeout_s: float) -> bool:
+        """See `Lender`. Nobody can submit a task to this worker."""
+        return False
+
+    def stop(self, reason: str) -> None:
+        """See `Lender`. Only pools retire their workers."""
+
+    def _stop_at(self, frame: FrameType) -> None:
+        from parallelz.parallel_map.bare.breakpoints import stop_at
+
+        stop_at(frame, self._job.terminal, self._job.stack_file, self._row, self._writer)
+
+    def _start_cluster(self) -> Path:
+        """Start a cluster for ``Client()`` in a library's code; return its client's file."""
+        from parallelz.pool.own_cluster import OwnCluster
+        from parallelz.settings import connection_file
+
+        own = self._at_end.enter_context(OwnCluster({"n": cores()}))
+        own.start()
+        with own.connected():
+            return connection_file(own.cluster.profile_dir, own.cluster.cluster_id, "client")
+
+
+class _Caller:
+    """Calls the function of a map with the arguments of a task.
+
+    Attributes
+    ----------
+    call
+        Takes the number of a task, and returns its result.
+    """
+
+    def __init__(self, job: Job, chunks: ChunkCaller, writer: RecordWriter) -> None:
+        self._job, self._chunks, self._writer = job, chunks, writer
+        self._columns, self._rows = job.data.columns, job.data.rows
+        self._defined = job.data.defined_function()
+        self._function: Callable[..., object] | None = None  # if each task gets the same
+        self._copy_time = CopyTime()
+        self._is_timed = job.call.copy and (self._defined or self._rows) is not None
+        self.call: Callable[[int], object] = self._call_with_copies
+        if (self._defined, self._rows, job.streams, job.chunksize) == (None, None, None, 1):
+            self.call = _plain_caller(job.call.f, self._columns)
+
+    def _call_with_copies(self, task: int) -> object:
+        job, since_s = self._job, time.perf_counter()
+        function = self._function or self._new_function()
+        arguments: Any
+        if job.chunksize == 1:
+            if self._rows is None:
+                arguments = [each[task] for each in self._columns]
+            else:
+                arguments = self._rows.arguments(PLAIN, (task,))
+        elif self._rows is None:
+            items = job.items_of(task)
+            arguments = [each[items.start : items.stop] for each in self._columns]
+        else:
+            arguments = self._rows.arguments(CHUNK, (job.items_of(task),))
+        if self._is_timed and (share := self._copy_time.add(since_s)):
+            self._writer.tell("copies", share)
+        if job.chunksize == 1:
+            return function(*arguments) if job.streams is None else function(*arguments, task)
+        if job.streams is not None:
+            arguments = (*arguments, job.items_of(task))
+        returns_errors = job.call.return_exceptions
+        return self._chunks.call(function, arguments, return_exceptions=returns_errors)
+
+    def _new_function(self) -> Callable[..., object]:
+        """Return the function for the next task. With a seed, it also takes an index."""
+        job, defined = self._job, self._defined
+        function = job.call.f if defined is None else defined.resolve()
+        if job.streams is not None:
+            function = seeded(function, job.streams.seed)
+            if job.chunksize > 1 and job.call.copy:
+                function = with_own_arguments(function)
+        if defined is None or defined.reusable is not None:
+            self._function = function
+        return function
+
+
+def _plain_caller(
+    function: Callable[..., object], columns: Sequence[Any]
+) -> Callable[[int], object]:
+    if len(columns) > 1:
+        return lambda task: function(*[each[task] for each in columns])
+    (column,) = columns
+    return lambda task: function(column[task])

@@ -1,0 +1,388 @@
+"""Runs a map on workers that the program forks itself, without a cluster; see `bare`."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import logging
+import operator
+import os
+import signal
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+from parallelz.client.maps.seeds import streams_of
+from parallelz.engine.supervisor.deadlock_watch import DeadlockWatch
+from parallelz.errors import ClusterError, ParallelzError, TaskAborted, is_parallelz_error
+from parallelz.launch.idle_nodes import mention_idle_nodes
+from parallelz.parallel_map.bare.board import BUSY_S, NO_TASK, UNFINISHED, Board
+from parallelz.parallel_map.bare.collector import Collector
+from parallelz.parallel_map.bare.dealer import Dealer
+from parallelz.parallel_map.bare.display import PERIOD_S, Display
+from parallelz.parallel_map.bare.processes import GRACE_S, Child, Guard, programs_of
+from parallelz.parallel_map.bare.task_data import TaskData
+from parallelz.parallel_map.bare.worker import Job
+from parallelz.parallel_map.finished import MapResults
+from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.start_notice import start_notice
+from parallelz.pitfalls.linter import check_open_files, seeded_by_program
+from parallelz.pool.inheritance import keep_connections_if_safe
+from parallelz.protocol.safe_strings import counted
+from parallelz.serialize.by_value.inherited import Heritage
+from parallelz.serialize.functions.cache import name_of
+from parallelz.serialize.mutable_members import of_classes
+from parallelz.system.machine.cores import CORES_VARIABLE, thread_variables, usable_core_count
+from parallelz.system.memory.limits import OomCounter
+from parallelz.system.memory.memory_files import new_memory_file
+from parallelz.system.output.warn_user import warn_user
+from parallelz.system.processes import descendants
+from parallelz.system.processes.fork_links import PrivateFile, readable_among
+from parallelz.system.processes.forks import (
+    library_with_threads,
+    open_descriptors,
+    private_descriptors,
+)
+from parallelz.system.processes.process_signals import SIGKILL
+from parallelz.system.unsharing import resources
+from parallelz.system.unsharing.connections import SHARED_WARNING
+from parallelz.transport import task_cluster
+from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
+
+__tracebackhide__ = is_parallelz_error
+
+logger = logging.getLogger(__name__)
+
+EXIT_POLL_S = 0.0002  # a process closes its pipes shortly before it has ended
+
+_setting_up = threading.Lock()
+"""Keeps the maps of other threads from taking this one's new files for the program's."""
+
+
+def run(call: MapCall, worker_count: int, results: MapResults) -> None:
+    """Run a map, and put what it gives into `results`.
+
+    Raises
+    ------
+    NeedsCluster
+        Before anything has happened; see `TaskData`.
+    """
+    began_s = time.monotonic()
+    with ExitStack() as stack:
+        job, kept = _prepare(call, worker_count, stack)
+        logger.debug(
+            "the map of %s runs on bare forks, because it needs no cluster", name_of(call.f)
+        )
+        results.streams = job.streams
+        running = _Run(job, kept)
+        try:
+            running.run(results)
+        except (ParallelzError, KeyboardInterrupt):
+            from parallelz.client.error_hooks import give_hints  # slow to import
+
+            give_hints()
+            raise
+        finally:
+            running.close()
+            for text in job.resources.files.warnings():
+                warn_user(text, CorrectnessWarning)
+    work_s = max(job.board.row_of(each)[BUSY_S] for each in range(job.worker_count))
+    start_notice.note_map(time.monotonic() - began_s, work_s)
+
+
+def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, set[int]]:
+    """Return the job, and the descriptors that its workers inherit."""
+    with _setting_up:
+        descriptors = open_descriptors() - private_descriptors()
+    data = TaskData(call)
+    stack.callback(data.heritage.close)
+    opened = resources.ProgramResources(
+        _objects_of_resources(descriptors, data.heritage), descriptors
+    )
+    if keep_connections_if_safe(opened, [call.f, *call.sequences], call.context, worker_count):
+        warn_user(SHARED_WARNING, CorrectnessWarning)
+    check_open_files(call.f, opened)
+    mention_idle_nodes()
+    chunksize = operator.index(call.chunksize or 1)
+    task_count = -(-len(data.columns[0]) // chunksize)
+    share = max(usable_core_count() // worker_count, 1)
+    variables = {
+        CORES_VARIABLE: str(share),
+        task_cluster.VARIABLE: task_cluster.NO_CLUSTER,
+        **thread_variables(share, os.environ),
+    }
+    with _setting_up:
+        dealer = Dealer(task_count, worker_count)
+        stack.callback(dealer.close)
+        stack_file = PrivateFile(new_memory_file("parallelz-stack"))
+        stack.callback(stack_file.close)
+        terminal = PrivateFile(os.dup(0)) if _is_user_here() else None
+        if terminal is not None:
+            stack.callback(terminal.close)
+        kept = open_descriptors()
+    job = Job(
+        call,
+        worker_count,
+        chunksize,
+        data,
+        opened,
+        Board(task_count, worker_count),
+        dealer,
+        streams_of(call.flags.get("seed")),
+        seeded_by_program(),
+        variables,
+        None if terminal is None else terminal.fd,
+        stack_file.fd,
+    )
+    return job, kept
+
+
+def _objects_of_resources(descriptors: set[int], heritage: Heritage) -> list[object]:
+    """Return the program's files, queues, pools and the like.
+
+    A search of all objects takes longer than the rest of a short map. Without an open file or a
+    second thread, it could only find queues and databases in memory, which get a warning if
+    tasks fill them. For those, the program's variables are enough.
+    """
+    if descriptors <= {0, 1, 2} and threading.active_count() == 1:
+        objects = heritage.objects()
+    else:
+        gc.unfreeze()  # or the search would miss files; the forks freeze everything again
+        objects = gc.get_objects()
+    kinds = resources.kinds()
+    return of_classes(objects, lambda kind: not kinds.isdisjoint(kind.__mro__))
+
+
+def _is_user_here() -> bool:
+    return threading.current_thread() is threading.main_thread() and os.isatty(0)
+
+
+class _Run:
+    """The program's side of one map."""
+
+    def __init__(self, job: Job, kept: set[int]) -> None:
+        self._job, self._kept = job, kept
+        self._tasks: Sequence[int] = range(len(job.board.states))  # that the dealer numbers
+        self._children: list[Child] = []
+        self._collector = Collector(job)
+        self._display = Display(job, self._collector)
+        self._deadlocks = DeadlockWatch(job.resources, own_thread_count=0)
+        self._since_s = descendants.clock() - descendants.tick_s()
+        self._owner = os.urandom(8).hex()
+        self._guard = Guard(job, self._owner, self._since_s)
+        self._kills: tuple[OomCounter, int] | None = None  # for lack of memory, so far
+        self._update_s = time.monotonic() + PERIOD_S
+        self._warned: set[str] = set()
+        self._idle_death: Exception | None = None  # of the last worker that died in no task
+
+    def run(self, results: MapResults) -> None:
+        """Fork the workers, and wait until they have ended."""
+        with ExitStack() as shown:
+            try:
+                self._fork_workers()
+                self._job.data.check(is_seeded=self._job.streams is not None)
+                shown.enter_context(self._display.shown(self._children))
+                self._wait_for_all()
+                results.values = self._collector.values()
+                self._warn()
+            except BaseException as error:
+                if not results.values:
+                    results.stop_early(error, self._stop)
+                raise
+
+    def close(self) -> None:
+        """Kill the processes that are left, and close their files."""
+        with ExitStack() as stack:
+            stack.callback(self._guard.stop)
+            for child in self._children:
+                stack.callback(child.close)
+
+    def _fork_workers(self) -> None:
+        for number in range(self._job.worker_count):
+            if self._job.board.is_stopped[0] or not self._job.dealer.has_tasks():
+                break
+            self._fork(number)
+
+    def _fork(self, number: int) -> None:
+        child = Child(self._job, number)
+        try:
+            with _setting_up:
+                self._children.append(child)
+                child.start(self._tasks, self._kept, self._owner)
+        except BaseException as error:
+            if not child.pid:
+                self._children.remove(child)
+                child.close()
+            if isinstance(error, OSError):
+                raise ClusterError(
+                    f"a worker cannot be forked: {error}. Pass a smaller n"
+                ) from error
+            raise
+
+    def _wait_for_all(self) -> None:
+        while True:
+            while self._children:
+                self._wait()
+            self._collector.take_numbers()
+            if not (missing := self._collector.missing()):
+                return
+            # Workers have died between two tasks, so these have not started.
+            if len(missing) == len(self._tasks):
+                assert self._idle_death is not None
+                raise self._idle_death
+            self._refuse_threads()
+            self._tasks = missing
+            self._job.dealer.begin_again(len(missing))
+            self._fork_workers()
+
+    def _wait(self) -> None:
+        """Wait for news of the workers, or for the next update of the display."""
+        timeout_s = self._update_s - time.monotonic()
+        ending = [child for child in self._children if child.bell.closed]
+        by_bell = {child.bell.fd: child for child in self._children if not child.bell.closed}
+        ringing = [
+            *map(
+                by_bell.__getitem__,
+                readable_among(by_bell, min(timeout_s, EXIT_POLL_S) if ending else timeout_s),
+            )
+        ]
+        for child in ringing:
+            child.hear_bell()
+        is_due = time.monotonic() >= self._update_s
+        for child in [*self._children] if is_due else dict.fromkeys([*ringing, *ending]):
+            has_ended = (is_due or child.bell.closed) and child.has_ended()
+            self._collector.read(child)
+            if has_ended:
+                self._take_end(child)
+        self._raise_failure()
+        if is_due:
+            self._update()
+
+    def _update(self) -> None:
+        if self._kills is None and self._children:  # a shorter map does without these two
+            counter = OomCounter()
+            self._kills = counter, counter.read()
+            with _setting_up:
+                self._guard.start()
+        self._deadlocks.tick(self._children, time.monotonic())
+        self._display.update(self._children)
+        self._warn()
+        self._update_s = time.monotonic() + PERIOD_S
+
+    def _warn(self) -> None:
+        for topic, text in self._collector.warnings.items():
+            if topic not in self._warned:
+                self._warned.add(topic)
+                warn_user(text, CorrectnessWarning)
+
+    def _raise_failure(self) -> None:
+        if self._collector.failures and not self._job.call.return_exceptions:
+            from parallelz.client.results.failure_table import RETURN_EXCEPTIONS_NOTE
+
+            error = next(iter(self._collector.failures.values())).error
+            if len(self._job.data.columns[0]) > 1 and not isinstance(error, TaskAborted):
+                error.add_note(RETURN_EXCEPTIONS_NOTE)
+            raise error
+
+    def _take_end(self, child: Child) -> None:
+        """Deal with a worker that has ended, after its last records were read."""
+        assert child.exit is not None
+        needs_successor = False
+        if child.task != NO_TASK and not self._collector.has_outcome(child.task):
+            needs_successor = self._take_crash(child)
+        elif child.exit.code or not child.row[BUSY_S]:
+            from parallelz.parallel_map.bare import failures
+
+            self._idle_death = failures.death_of(child)
+        self._display.take_last_output(child)
+        self._children.remove(child)
+        child.close()
+        if needs_successor and not library_with_threads():
+            self._fork(child.number)
+
+    def _take_crash(self, child: Child) -> bool:
+        """Fail the task of a dead worker; return whether to fork another worker."""
+        if not self._job.call.return_exceptions:
+            self._job.board.is_stopped[0] = True
+        from parallelz.parallel_map.bare import failures
+
+        descendants.end(programs_of([child.pid], self._owner, self._since_s))
+        is_out_of_memory, was_alone = (
+            self._was_killed_for_memory(child),
+            len(self._children) == 1,
+        )
+        failure = failures.died(
+            self._job, child, is_out_of_memory=is_out_of_memory, was_alone=was_alone
+        )
+        self._collector.fail(child.task, failure)
+        if self._job.board.is_stopped[0] or not self._job.dealer.has_tasks():
+            return False
+        if is_out_of_memory and not was_alone:
+            warn_user(
+                "the system ran out of memory and killed a task, so the map goes on with"
+                f" {counted(len(self._children) - 1, 'worker')}. Pass a smaller n, or memory="
+                " to reserve what each task needs",
+                PerformanceWarning,
+            )
+            return False
+        return True
+
+    def _was_killed_for_memory(self, child: Child) -> bool:
+        assert child.exit is not None
+        if self._kills is None or child.end_reason or child.exit.code != -SIGKILL:
+            return False
+        counter, known_count = self._kills
+        if counter.read() <= known_count:
+            return False
+        self._kills = counter, known_count + 1
+        return True
+
+    def _refuse_threads(self) -> None:
+        if library := library_with_threads():
+            raise ClusterError(
+                f"all workers have died, and new ones cannot be forked, because {library} now"
+                ' runs threads in your program. Pass context="spawn"'
+            )
+
+    def _stop(self, error: BaseException) -> dict[int, object]:
+        """End the map because of an error or Ctrl-C; return the results that had finished."""
+        self._job.board.is_stopped[0] = True
+        from parallelz.client.results.task_group import note_cancellation
+
+        with contextlib.suppress(KeyboardInterrupt):  # a further Ctrl-C only ends the look
+            if isinstance(error, KeyboardInterrupt):
+                from parallelz.parallel_map.bare import failures
+
+                failures.note_longest_task(error, self._job, self._children)
+        states = bytes(self._job.board.states)
+        if UNFINISHED in states and not isinstance(error, ClusterError):
+            note_cancellation(error)
+        self._cancel()
+        failed_count = self._collector.failed_count  # cancelled tasks are no failures
+        for child in self._children:
+            self._collector.read(child)
+        self._collector.failed_count = failed_count
+        self._collector.take_numbers()
+        self._job.board.states[:] = states
+        return self._collector.finished(states)
+
+    def _cancel(self) -> None:
+        """Interrupt the running tasks, so that they can clean up, and end their programs."""
+        pids = [child.pid for child in self._children]
+        # First, because `subprocess.run` kills only its own child at an interrupt.
+        programs = programs_of(pids, self._owner, self._since_s)
+        for child in self._children:
+            child.signal(signal.SIGINT)
+        descendants.send(programs, signal.SIGTERM)
+        give_up_s = time.monotonic() + GRACE_S
+        while (
+            not all(child.has_ended() for child in self._children)
+            and time.monotonic() < give_up_s
+        ):
+            time.sleep(10 * EXIT_POLL_S)
+        for child in self._children:
+            child.signal(SIGKILL)
+            child.has_ended(waits=True)
+        programs += programs_of(pids, self._owner, self._since_s)
+        descendants.end(programs, max(give_up_s - time.monotonic(), 0.0))

@@ -1,0 +1,208 @@
+"""Decides which objects the rows of a map can share without being cut off from others."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from functools import cached_property
+from itertools import chain
+from typing import Any
+
+from parallelz.errors import SerializationError
+from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
+from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.serialize.by_value.captured import Survey, members_of
+from parallelz.serialize.by_value.inherited import Comparison, comparing
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
+from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
+from parallelz.serialize.map_data.copying import Row, is_plain
+from parallelz.serialize.map_data.records import LENGTH_MAX, fields_of
+from parallelz.serialize.map_data.shared_values import (
+    COUNT_MIN,
+    SharedPickles,
+    SharedValue,
+    objects_in,
+    repeated_in,
+    repeated_in_records,
+    shared_numbers_in,
+    with_placeholders,
+)
+from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.payload import SIMPLE_TYPES, members_of_classes
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.table import by_name
+from parallelz.structures.chunks import chunked
+
+SAMPLE_COUNT = 4
+SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for all items
+
+
+class Sharing(ABC):
+    """The base of the plans for a map's data: that of a client, and that for bare forks.
+
+    Parameters
+    ----------
+    checking
+        Calls a function that pickles, with its arguments; see `Linter.checking`.
+    copies
+        As in `MapMode`.
+    """
+
+    def __init__(
+        self, columns: Sequence[Any], checking: Callable[..., object], *, copies: bool
+    ) -> None:
+        self._columns, self._checking, self._copies = columns, checking, copies
+        self._numbers = range(min(map(len, columns), default=0))
+
+    @abstractmethod
+    def _comparison(self) -> Comparison | None:
+        """Return what the workers have inherited, if they are forks."""
+
+    @abstractmethod
+    def _overlaps_function(self, rows: Iterable[Row]) -> bool:
+        """Return whether rows have members of the data that the function refers to."""
+
+    @property
+    @abstractmethod
+    def _function_ids(self) -> Set[int]:
+        """At least the ids of those members of the function."""
+
+    @property
+    @abstractmethod
+    def _copies_small_arrays(self) -> bool:
+        """Whether the workers can copy small arrays from their inherited rows."""
+
+    @property
+    def _count_min(self) -> int:
+        """How often a value must occur to be shared."""
+        return COUNT_MIN
+
+    @property
+    def _is_remote(self) -> bool:
+        """Whether some workers are on other hosts."""
+        return False
+
+    def _rows(self) -> Iterator[Row]:
+        return zip(*self._columns, strict=False)
+
+    @cached_property
+    def _sample(self) -> list[Row]:
+        step = max(len(self._numbers) // SAMPLE_COUNT + 1, SAMPLE_STEP_MIN)
+        return [tuple(each[k] for each in self._columns) for k in self._numbers[::-step]]
+
+    def _read(self, data: object) -> Survey:
+        survey = Survey()
+        with comparing(self._comparison()):
+            survey.code_in(data)
+        return survey
+
+    def _shared(self) -> SharedPickles:
+        """Pickle the shared arguments, and the shared fields of tuples, lists and dicts."""
+        shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
+        for value in repeated_in(self._columns, self._count_min).values():
+            # `CallPickler` sends further large ones once, and only to the hosts that need them.
+            if (
+                shared.nbytes if self._is_remote else shared.overlap_bytes
+            ) > DEFINITIONS_BYTES_MAX:
+                break
+            if not self._add(shared, value, bytes_min):
+                return SharedPickles()
+        return shared
+
+    def _shared_in_records(
+        self, near: SharedPickles, *, is_entangled: bool
+    ) -> tuple[SharedPickles, list[Row]] | None:
+        """Return these and deeper values, as in attributes, and the rows that refer to them.
+
+        Return None if there are no deeper ones, or if sharing them would separate objects. The
+        `near` ones may be entangled only because they also lie deeper.
+        """
+        rest = self._read(with_placeholders(self._sample, near.placeholders, {}))
+        if rest.size.nbytes < SMALL_BYTES_MAX:
+            return None
+        shared, known = SharedPickles(), {*repeated_in(self._columns, self._count_min)}
+        for depth, found in enumerate(repeated_in_records(self._columns, self._count_min)):
+            for key, value in found.items():
+                if key not in known and not _is_stand_in(type(value)):
+                    known.add(key)
+                    if not self._add(shared, value, SMALL_BYTES_MAX):
+                        return None
+                    # Each node of a graph would bring all others.
+                    if shared.repeated_count > LENGTH_MAX * len(self._numbers):
+                        return None
+                if key in shared.placeholders or key in near.placeholders:
+                    shared.depth = depth
+        if not (shared.values or (is_entangled and shared.depth)):
+            return None
+        if not all(self._add(shared, each, 0) for each in near.values):
+            return None
+        records: Members = {}
+        rows = with_placeholders(self._rows(), shared.placeholders, records, shared.depth)
+        return None if self._is_entangled(shared, rows, records) else (shared, rows)
+
+    def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:
+        """Pickle a shared value if that pays; return False if it cannot be pickled."""
+        if self._copies_small_arrays and _is_small_array(value):
+            return True  # forks copy these without any pickle
+        with comparing(self._comparison()):
+            try:
+                self._checking(shared.add, value, bytes_min)
+            except SerializationError:  # it comes again, with the number of its item
+                return False
+        return True
+
+    def _is_entangled(self, shared: SharedPickles, rows: list[Row], records: Members) -> bool:
+        """Return whether a task would reach a part of a shared value in a second way.
+
+        The same goes for the `records` that have got placeholders.
+        """
+        members: Members = {}
+        for each in shared.members:
+            members |= each
+        if len(members) < sum(map(len, shared.members)) and _meet(shared, rows):
+            return True
+        if not (members.keys().isdisjoint(records) and self._function_ids.isdisjoint(records)):
+            return True
+        ids = {*records, *members_of_classes(shared.classes)}
+        with comparing(self._comparison()):
+            for rest in map(members_of, objects_of(rows)):
+                if overlap(members, rest) or not ids.isdisjoint(rest):
+                    return True
+        return self._overlaps_function([(*shared.values,)])
+
+
+def has_stand_ins(columns: Sequence[Any]) -> bool:
+    """Return whether items only get their values in a call, as the results of tasks do."""
+    arguments = objects_in(columns)
+    kinds = {*map(type, arguments)}
+    if not kinds <= SIMPLE_TYPES:
+        kinds.update(map(type, chain.from_iterable(map(fields_of, arguments))))
+    return any(map(_is_stand_in, kinds))
+
+
+def _is_stand_in(kind: type) -> bool:
+    return str(kind.__module__).startswith("parallelz.")
+
+
+def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
+    is_array = type(value) is array_type()
+    return is_array and is_plain(value) and value.nbytes <= VALUE_BYTES_MAX
+
+
+def objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:
+    """Yield the arguments that may have members, in groups, so that memory stays bounded."""
+    skipped = {*SIMPLE_TYPES, SharedValue}
+    objects = (each for each in chain.from_iterable(rows) if type(each) not in skipped)
+    return map(list, chunked(objects, SLICE_COUNT_MAX))
+
+
+def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
+    """Return whether one row has several of the shared values that overlap others."""
+    counts = Counter(chain.from_iterable(shared.members))
+    overlapping = {
+        number
+        for number, members in enumerate(shared.members)
+        if any(counts[key] > 1 and by_name(each) is None for key, each in members.items())
+    }
+    return any(len(overlapping & shared_numbers_in(row)) > 1 for row in rows)

@@ -1,0 +1,151 @@
+"""What a program shares with its forks: a counter, a lock, and pipes. Only for Linux."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+
+from parallelz.system.processes.forks import closed_in_workers
+
+if sys.platform == "linux":
+    import fcntl
+    import resource
+
+_BUFFERS_MAX = 1024  # IOV_MAX
+
+
+class PrivateFile:
+    """A descriptor that `fork_program` closes in the forks that are not meant to have it."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd, self.closed = fd, False
+        closed_in_workers(self)
+
+    def fileno(self) -> int:
+        """Return the descriptor."""
+        return self.fd
+
+    def close(self) -> None:
+        """Close it, unless that has happened."""
+        if not self.closed:
+            self.closed = True
+            os.close(self.fd)
+
+
+class SharedCounter:
+    """A number that processes can add to without ever getting the same sum.
+
+    It is the position in a file, which the kernel moves atomically. So nobody holds a lock that
+    a kill could leave locked.
+
+    Attributes
+    ----------
+    increment
+        Does ``add(1)``, without the time for a call in Python.
+    """
+
+    def __init__(self, empty_file: int) -> None:
+        self.file = PrivateFile(empty_file)
+        self.increment: Callable[[], int] = partial(os.lseek, empty_file, 1, os.SEEK_CUR)
+
+    def add(self, amount: int) -> int:
+        """Add to the number, and return the sum."""
+        return os.lseek(self.file.fd, amount, os.SEEK_CUR)
+
+    def set(self, number: int) -> None:
+        """Replace the number."""
+        os.lseek(self.file.fd, number, os.SEEK_SET)
+
+
+def set_lock(fd: int, *, is_held: bool) -> None:
+    """Wait for the lock of a file, or release it. The end of the process releases it, too."""
+    if sys.platform == "linux":
+        fcntl.lockf(fd, fcntl.LOCK_EX if is_held else fcntl.LOCK_UN)
+
+
+def new_pipe() -> tuple[PrivateFile, PrivateFile]:
+    """Return the ends for reading and writing of a pipe that never blocks."""
+    reader, writer = os.pipe()
+    if sys.platform == "linux":
+        os.set_blocking(reader, False)
+        os.set_blocking(writer, False)
+    return PrivateFile(reader), PrivateFile(writer)
+
+
+def terminate_group_at_eof(reader: int) -> None:
+    """Have the kernel send SIGTERM to this process's group when a pipe has lost its writer.
+
+    That needs no thread, so it works while a call holds the GIL. Nobody may write to the pipe.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):  # a sandbox such as gVisor may refuse
+            fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGTERM)
+            fcntl.fcntl(reader, fcntl.F_SETOWN, -os.getpgrp())
+            fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
+
+
+def readable_among(fds: Iterable[int], timeout_s: float) -> list[int]:
+    """Wait until pipes have data or have lost their writers; return those."""
+    found: list[int] = []
+    if sys.platform == "linux":
+        poller = select.poll()
+        for fd in fds:
+            poller.register(fd, select.POLLIN)
+        found += (fd for fd, _ in poller.poll(1000 * max(timeout_s, 0.0)))
+    return found
+
+
+def append_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> None:
+    """Write buffers one after another, without joining them first."""
+    left = [memoryview(each).cast("B") for each in parts if len(each)]
+    while left:
+        if sys.platform == "linux":
+            count = os.writev(fd, left[:_BUFFERS_MAX])
+        else:
+            count = os.write(fd, left[0])
+        done = 0
+        while done < len(left) and len(left[done]) <= count:
+            count -= len(left[done])
+            done += 1
+        del left[:done]
+        if count:
+            left[0] = left[0][count:]
+
+
+def read_into(fd: int, buffer: memoryview, position: int) -> None:
+    """Fill a buffer from a file that has enough bytes behind this position."""
+    if sys.platform == "linux":
+        while buffer:
+            count = os.preadv(fd, [buffer], position)
+            buffer, position = buffer[count:], position + count
+
+
+def has_file_size_limit() -> bool:
+    """Return whether ``ulimit -f`` is set, which also applies to files in memory."""
+    if sys.platform == "linux":
+        return resource.getrlimit(resource.RLIMIT_FSIZE)[0] != resource.RLIM_INFINITY
+    else:
+        return False
+
+
+@contextlib.contextmanager
+def interrupts_blocked() -> Iterator[Callable[[], object]]:
+    """Hold back Ctrl-C during a block that forks; yield what the fork calls to undo that.
+
+    Otherwise KeyboardInterrupt could reach the fork before it has left the program's code.
+    """
+    if sys.platform == "linux":
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        restore = partial(signal.pthread_sigmask, signal.SIG_SETMASK, before)
+        try:
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+            yield restore
+        finally:
+            restore()
+    else:
+        yield bool
