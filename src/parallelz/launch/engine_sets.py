@@ -168,6 +168,12 @@ class EngineSets:
         """Whether this process has started all sets."""
         return self.by_id().items() <= dict(self._own).items()
 
+    def ended_of_others(self) -> list[EngineSet]:
+        """Return the ended sets of other processes, if this one has started engines itself."""
+        own = [*dict(self._own).values()]
+        ended = (each for each in self.by_id().values() if each.state == "after")
+        return [each for each in ended if each not in own] if own else []
+
     def replaceable(self) -> dict[str, EngineSet]:
         """Return the sets with jobs that have ended and can be replaced."""
         return {

@@ -200,3 +200,16 @@ def test_the_last_words_of_a_rank_are_in_its_error_and_outlast_restarts(tmp_path
             rc[:]
         rc.cluster.restart_engines_sync()
         wait_until(rc, lambda: rc.ids == [4, 5])
+
+
+def test_a_command_replaces_ranks_that_have_ended(tmp_path: Path) -> None:
+    with Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:
+        rc[0].execute("MPI.COMM_WORLD.Abort(3)", block=False).exception(TIMEOUT_S)
+        assert rc.cluster.engine_sets["1"].wait(TIMEOUT_S)
+        wait_until(rc, lambda: not rc.ids)
+        with pytest.raises(NoEnginesRegistered, match="ipclusterz engines --engines=mpi -n 2"):
+            rc[:]
+        command = [sys.executable, "-m", "parallelz.cli.ipclusterz", "engines", "--engines=mpi"]
+        command += ["-n", "2", "--MPI.args=--oversubscribe", "--daemonize"]
+        subprocess.run([*command, f"--profile-dir={tmp_path}"], check=True, timeout=TIMEOUT_S)
+        wait_until(rc, lambda: rc.ids == [2, 3])

@@ -42,6 +42,7 @@ def wait_for_engines(
     """
     # The controller of another process may be replaced, which cannot be known here.
     own = [] if controller is None or controller.is_attached else [controller]
+    replaced = sets.ended_of_others()  # as by `ipclusterz engines` after MPI_Abort
     since_s = time.monotonic()
     deadline_s = since_s + timeout_s
     while True:
@@ -60,7 +61,7 @@ def wait_for_engines(
                     f"{why and f': {why}'}{WAIT_LONGER}"
                 ) from None
         for launched in (*sets.by_id().values(), *own):
-            if launched.state == "after":
+            if launched.state == "after" and launched not in replaced:
                 raise ClusterError(launched.explain_end())
             launched.mention_queue(time.monotonic() - since_s, _WITHOUT_WAITING)
         sets.check_shortfall()
