@@ -137,7 +137,7 @@ def test_a_shared_table_and_its_holder_keep_their_identities():
     assert all(quiet_map(compare, stars, [[k] for k in stars], [table] * len(stars), n=2))
 
 
-@pytest.mark.usefixtures("block")
+@pytest.mark.usefixtures("anywhere")
 def test_a_shared_object_may_list_the_items():
     survey, probe = SimpleNamespace(table=np.arange(float(LENGTH))), new_probe()
     survey.stars = [SimpleNamespace(survey=survey, k=k) for k in NUMBERS]
@@ -146,7 +146,7 @@ def test_a_shared_object_may_list_the_items():
         assert star.survey.stars[star.k] is star
         return probe(star.survey.table, star.k)
 
-    only_inode(quiet_map(look, survey.stars))
+    only_inode(quiet_map(look, survey.stars, n=2))
 
 
 @pytest.mark.usefixtures("block")
@@ -248,6 +248,8 @@ def test_workers_share_an_array_that_the_program_has_put_into_a_module(tmp_path,
 def test_tasks_map_a_file_again_and_never_write_to_it(mapped):
     probe, inode = new_probe(), os.stat(mapped.filename).st_ino
     assert only_inode(quiet_map(functools.partial(probe, mapped), NUMBERS, n=2)) == inode
+    plain = functools.partial(probe, np.asarray(mapped))
+    assert only_inode(quiet_map(plain, NUMBERS, n=2)) == inode
     views = [np.asarray(mapped)[: LENGTH - k] for k in NUMBERS]
     assert only_inode(quiet_map(probe, views, NUMBERS, n=2)) == inode
     assert np.load(mapped.filename)[0] == 0

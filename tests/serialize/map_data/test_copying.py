@@ -43,7 +43,9 @@ def test_a_large_mapped_file_is_mapped_again_instead_of_copied(tmp_path):
     np.save(tmp_path / "table.npy", np.zeros(300_000))
     mapped = np.load(tmp_path / "table.npy", mmap_mode="r")
     made = [copied([(each,)])[0][0] for each in (mapped, np.asarray(mapped))]
+    [(series,)] = copied([(pd.Series(np.asarray(mapped), copy=False),)])
     np.load(tmp_path / "table.npy", mmap_mode="r+")[-1] = 7
+    assert series.iloc[-1] == 7
     for each in made:
         each[0] += 1
         assert (each[0], each[-1], mapped[0]) == (1, 7, 0)

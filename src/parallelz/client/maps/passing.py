@@ -162,9 +162,9 @@ class _Plan(Sharing):
             return self._carried()
         if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
             shared, rows = deeper
+        elif self._has_entangled_arrays or (is_entangled and shared.nbytes > VALUE_BYTES_MAX):
+            return self._as_they_are()  # `CallPickler` sends large arguments once
         elif is_entangled:
-            if shared.nbytes > VALUE_BYTES_MAX:  # `CallPickler` sends large arguments once
-                return self._as_they_are()
             shared, rows = SharedPickles(), []
         if self._may_inherit() and self._forks_should_copy(shared, rows or self._rows()):
             return self._by_number(shared)

@@ -7,25 +7,33 @@ worker makes that copy itself, with the code that a forked engine uses.
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterable, Iterator, Sequence, Set
 from itertools import islice
 from types import FunctionType
 from typing import Any
 
 from parallelz.errors import SerializationError
+from parallelz.ids import Digest
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.pitfalls.linter import Linter
 from parallelz.pool.inheritance import brings_members
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, for_many_readers
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.captured import Survey, may_change, members_of
+from parallelz.serialize.by_value.captured import (
+    Survey,
+    data_carried_by,
+    may_change,
+    members_of,
+)
 from parallelz.serialize.by_value.contents import CODE, Contents
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.by_value.walk import attributes_of_class, walk
 from parallelz.serialize.functions.cache import DefinitionCache, name_of
 from parallelz.serialize.functions.definitions import (
+    FRAMES,
     DefinedFunction,
     Definition,
     FunctionTable,
@@ -44,6 +52,7 @@ from parallelz.serialize.map_data.sharing import (
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.mutable_members import overlap
 from parallelz.serialize.payload import PLAIN, Payload
+from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.mapped_arrays import by_file
 from parallelz.serialize.reducers.table import MAIN_MODULES, copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
@@ -86,7 +95,7 @@ class TaskData:
             raise NeedsCluster("its function or its items belong to a cluster")
         # A plain function stays the inherited one, with its closure, as its globals do.
         self._is_copied = is_copied = (
-            call.copy and type(call.f) is not FunctionType and may_change(call.f)
+            call.copy and type(call.f) is not FunctionType and _carries_data(call.f)
         )
         others = [*_own_code(), *(_code_and_handles_in(call.f) if is_copied else ())]
         self.heritage = Heritage([call.f, *self.columns], others, mode=mode, may_overlap=False)
@@ -131,7 +140,9 @@ class TaskData:
         function, linter = self._function, self._linter
         found = None if self._is_copied else Comparison(self.heritage).reference(function)
         if found is None or type(function) is FunctionType:
-            definition = linter.checking(DefinitionCache().definition_of, function)
+            definition = linter.checking(
+                DefinitionCache().definition_of, function, _unnamed_part
+            )
         else:
             definition = define(name_of(function), linter.checking(payload.dump, found))
         linter.check_function(function, definition, linter.mode)
@@ -202,7 +213,7 @@ class _RowPlan(Sharing):
         is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
         if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
             return deeper[0]
-        if is_entangled and shared.nbytes > VALUE_BYTES_MAX:
+        if self._has_entangled_arrays or (is_entangled and shared.nbytes > VALUE_BYTES_MAX):
             raise NeedsCluster("its items refer to parts of large data that they share")
         return SharedPickles() if is_entangled else shared
 
@@ -221,6 +232,18 @@ class _RowPlan(Sharing):
     @property
     def _copies_small_arrays(self) -> bool:
         return True
+
+
+def _carries_data(function: object) -> bool:
+    """Return whether a task could change a copy of a callable, in which arrays are writable."""
+    return may_change(function) or any(
+        type(k) is array_type() for k in data_carried_by(function)
+    )
+
+
+def _unnamed_part(frames: Payload) -> Definition:
+    """Return a part without reading it; forks serve one map, and never compare digests."""
+    return Definition(Digest(os.urandom(16)), FRAMES, frames)
 
 
 def _needs_copies(column: Any) -> bool:  # noqa: ANN401 - a list, tuple, range or array

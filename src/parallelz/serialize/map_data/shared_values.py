@@ -185,6 +185,8 @@ class SharedPickles:
         The classes of the program that the pickles need.
     depth
         For `with_placeholders`.
+    buffer_bytes
+        The size of their large arrays.
     overlap_bytes
         The size of the pickles that repeat members of earlier ones.
     """
@@ -195,7 +197,8 @@ class SharedPickles:
         self.members: list[Members] = []
         self.sizes: list[int] = []
         self.classes: Classes = {}
-        self.nbytes = self.overlap_bytes = self.depth = self._member_count = 0
+        self.nbytes = self.buffer_bytes = self.overlap_bytes = 0
+        self.depth = self._member_count = 0
         self._member_ids: set[int] = set()
         self._index: list[_Entry] = []
         self._buffers: list[Buffer] = []
@@ -219,6 +222,7 @@ class SharedPickles:
             self._index.append(_Entry(pickled.data, place, is_small and is_plain(value)))
             self._buffers += pickled.buffers
             self.nbytes += pickled.nbytes
+            self.buffer_bytes += sum(map(size_of, pickled.buffers[0 if pickled.data else 1 :]))
 
     @property
     def repeated_count(self) -> int:

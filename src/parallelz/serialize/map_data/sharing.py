@@ -54,6 +54,8 @@ class Sharing(ABC):
     ) -> None:
         self._columns, self._checking, self._copies = columns, checking, copies
         self._numbers = range(min(map(len, columns), default=0))
+        # In the records of the rows. Forks would copy them whole for each task.
+        self._has_entangled_arrays = False
 
     @abstractmethod
     def _comparison(self) -> Comparison | None:
@@ -133,13 +135,15 @@ class Sharing(ABC):
                         return None
                 if key in shared.placeholders or key in near.placeholders:
                     shared.depth = depth
-        if not (shared.values or (is_entangled and shared.depth)):
-            return None
-        if not all(self._add(shared, each, 0) for each in near.values):
+        is_needed = shared.values or (is_entangled and shared.depth)
+        if not (is_needed and all(self._add(shared, each, 0) for each in near.values)):
             return None
         records: Members = {}
         rows = with_placeholders(self._rows(), shared.placeholders, records, shared.depth)
-        return None if self._is_entangled(shared, rows, records) else (shared, rows)
+        if not self._is_entangled(shared, rows, records):
+            return shared, rows
+        self._has_entangled_arrays = shared.buffer_bytes > VALUE_BYTES_MAX
+        return None
 
     def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:
         """Pickle a shared value if that pays; return False if it cannot be pickled."""

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type, is_numeric
+from parallelz.serialize.reducers.mapped_arrays import memmap_behind
 from parallelz.serialize.reducers.shared import shared_owner
 
 Pandas = Any
@@ -51,6 +52,8 @@ def _is_plain_part(pandas: Pandas, part: Pandas) -> bool:
     # pandas' copy has the order of C, and the order decides how sums are rounded.
     is_array = type(part) is array_type()
     if is_array and (part.flags.fnc or shared_owner(part) is not None):
+        return False
+    if is_array and memmap_behind(part) is not None:  # its pickle may only name the file
         return False
     if part.dtype.kind in "biufcmM" or type(part.dtype) is pandas.StringDtype:
         return True

@@ -57,12 +57,17 @@ def span_of(array: Any, whole: Any) -> tuple[int, int, int]:  # noqa: ANN401 - o
     return start + _address(array) - before - _address_of_mapping(whole), length, before
 
 
-def _place_of(array: Any) -> tuple[Any, ...] | None:  # noqa: ANN401 - of numpy
+def memmap_behind(array: Any) -> Any:  # noqa: ANN401 - of numpy
+    """Return the whole memmap whose memory an array shows, if it is for reading; or None."""
     numpy, whole = sys.modules["numpy"], array
     while isinstance(whole.base, numpy.ndarray):
         whole = whole.base
     is_mapped = isinstance(whole, numpy.memmap) and type(whole.base) is mmap.mmap
-    if not (is_mapped and whole.mode == "r" and array.size):
+    return whole if is_mapped and whole.mode == "r" else None
+
+
+def _place_of(array: Any) -> tuple[Any, ...] | None:  # noqa: ANN401 - of numpy
+    if (whole := memmap_behind(array)) is None or not array.size:
         return None
     from parallelz.system.memory.mapped_files import file_at
 
