@@ -30,6 +30,17 @@ def steps(): return STEPS
 def remembered(_): return steps()
 @functools.cache
 def store(): return []
+class Plain: rate = 1
+class Slots: __slots__ = ["rate"]
+def closure():
+    rate = 1
+    return lambda: rate
+def defaults(rate=1, *, other=1): return rate, other
+PLAIN, SLOTS, INNER, OPTIONS, SMALL = Plain(), Slots(), closure(), {"a": 1}, numpy.ones(2)
+SLOTS.rate = 1
+def everything(_):
+    objects = Plain.rate, PLAIN.rate, SLOTS.rate, [*OPTIONS], [*ARCHIVE], float(SMALL[0])
+    return STEPS, objects, INNER(), defaults(), dict(vars(defaults))
 def keep(x): store().append((x, VERBOSE)[0])
 """
 
@@ -56,6 +67,27 @@ PROGRAMS = {
         with warns("lab.STEPS is 1"):
             assert lv.apply_sync(lab.scaled, 1) == 1
         assert rc[:].map_sync(lambda _: vars(lab)["STE" + "PS"], [1]) == [1]
+    """,
+    "each kind of change is noticed after a map without any": """
+        from parallelz.client.wire.outgoing.view_changes import ViewChanges
+        cell = "INNER.__closure__[0].cell_contents"
+        for change, undo in [
+            ("STEPS = 2", "STEPS = 1"),
+            ("Plain.rate = 2", "Plain.rate = 1"),
+            ("PLAIN.rate = 2", "del PLAIN.rate"),
+            ("SLOTS.rate = 2", "SLOTS.rate = 1"),
+            ("OPTIONS['b'] = OPTIONS.pop('a')", "OPTIONS['a'] = OPTIONS.pop('b')"),
+            ("ARCHIVE.append(2)", "ARCHIVE.clear()"),
+            ("SMALL[0] = 2", "SMALL[0] = 1"),
+            (f"{cell} = 2", f"{cell} = 1"),
+            ("defaults.__kwdefaults__['other'] = 2", "defaults.__kwdefaults__['other'] = 1"),
+            ("defaults.rate = 2", "del defaults.rate"),
+        ]:
+            for code in ("", change):
+                exec(code, vars(lab))
+                assert one(lab.everything) == lab.everything(1), code
+                assert (ViewChanges._unchanged is None) == (code is change), code
+            exec(undo, vars(lab))
     """,
     "a memo follows a sweep, also back to the import's value": """
         for lab.STEPS in (1, 2, 3, 1):

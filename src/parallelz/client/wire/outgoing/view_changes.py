@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
+from typing import ClassVar
 
 from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 from parallelz.options.map_mode import MapMode
@@ -19,6 +20,7 @@ from parallelz.serialize.module_state.packing import Ranks
 from parallelz.serialize.module_state.withholding import Withheld
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.system.imports import snapshots
+from parallelz.system.imports.baseline import Baseline
 from parallelz.system.imports.places import ATTRIBUTE, FIELD
 from parallelz.system.imports.snapshots import Change
 
@@ -32,6 +34,8 @@ _too_large: dict[str, set[int]] = {}
 
 class ViewChanges(ModuleChanges):
     """The changes to the user's modules, as they concern one map of a view."""
+
+    _unchanged: ClassVar[Baseline | None] = None  # from the latest map, if it had no changes
 
     def __init__(
         self,
@@ -48,7 +52,16 @@ class ViewChanges(ModuleChanges):
 
     def has_any(self) -> bool:
         """Return whether the program has changed anything, if only during an import."""
-        return any(not change.is_by_package for change in (*self._changes, *self._at_imports))
+        compared, baseline = self._snapshots.values(), ViewChanges._unchanged
+        if baseline and self._is_quick:
+            changes = baseline.changes_since(compared)
+            if changes is not None and all(change.is_by_package for change in changes):
+                return False
+        ViewChanges._unchanged = None
+        if not all(change.is_by_package for change in (*self._changes, *self._at_imports)):
+            return True
+        ViewChanges._unchanged = Baseline(compared)
+        return False
 
     def added_to(self, definition: Definition) -> Definition:
         """Return a definition that brings the changes; warn of those that it lacks."""
