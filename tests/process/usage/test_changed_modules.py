@@ -10,6 +10,7 @@ import helpers_module_scripts
 import pytest
 
 from parallelz.client.wire.outgoing import module_changes, module_data_notice
+from parallelz.serialize.module_state.packing import Packer
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -172,7 +173,7 @@ def test_results_are_not_cached_if_a_patch_cannot_travel(run):
     assert any("changed lab.force, but" in text for text in texts)
 
 
-def test_a_note_keeps_no_data_or_file_alive(run):
+def test_a_snapshot_keeps_no_data_or_file_alive(run):
     lab = """
         import numpy as np
         raw, parts, rows = np.ones(9), {"a": [np.ones(9)]}, [np.ones(9)] * 2000
@@ -218,6 +219,80 @@ def test_a_loop_of_maps_names_the_data_that_slows_it_down(run, monkeypatch, caps
     assert said.count("lab.grid") == 1
 
 
+def test_a_loop_of_maps_names_the_change_that_slows_it_down(run, monkeypatch, capsys):
+    clock = (100 + k * 0.05 + part for k in range(40) for part in (0, 0.04))
+    monkeypatch.setattr(module_data_notice, "time", SimpleNamespace(monotonic=clock.__next__))
+    notice = module_data_notice.ModuleDataNotice()
+    monkeypatch.setattr(module_changes, "module_data_notice", notice)
+    run(
+        "lab.archive += map(float, range(9000))\nfor _ in range(35): same(abs)",
+        lab="archive = []",
+    )
+    assert capsys.readouterr().err.count("on sending your changes to lab.archive") == 1
+
+
+def test_large_data_is_pickled_again_only_after_an_edit(run, monkeypatch):
+    pickled, pickle = [], Packer._pickle
+
+    def counting(packer, edits):
+        pickled.extend(edit.label for edit in edits)
+        return pickle(packer, edits)
+
+    monkeypatch.setattr(Packer, "_pickle", counting)
+    lab = "words = {k: [k] for k in range(9000)}\ndef run(x): return words[x]"
+    script = "for k in (5, 5, 5, 6, 6): lab.words[1][0] = k; same(lab.run)"
+    assert run(script, lab=lab) == []
+    assert pickled.count("lab.words") == 2
+
+
+EXPORTED = """
+    import threading
+    class Speller:
+        def __init__(self): self.words, self.lock = [], threading.Lock()
+        def learn(self, word): self.words.append(word)
+        def knows(self, word): return word in self.words
+    _default = Speller()
+    learn, knows = _default.learn, _default.knows
+"""
+
+
+@pytest.mark.parametrize("f", ["lab.knows", "lambda x: lab.knows(x)", "lambda x: knows(x)"])
+def test_the_object_behind_exported_methods_reaches_tasks_and_the_cache(run, f):
+    script = f"""
+        from lab import knows
+        for word in (3, 1, 2):
+            lab.learn(word)
+            same({f}, cache=folder / "cache")
+        count = len(rc.history)
+        same({f}, cache=folder / "cache")
+        assert len(rc.history) == count
+    """
+    assert run(script, lab=EXPORTED) == []
+
+
+def test_data_that_was_dropped_after_an_import_is_warned_of(run):
+    late = "import lab\ncount = len(lab.rows)\ndef run(x): return count"
+    script = (
+        "lab.rows = [*map(float, range(50_000))]; import late; lab.rows = []; each(late.run)"
+    )
+    (text,) = set(run(script, lab="rows = []", late=late))
+    assert "another value of late.count" in text
+    assert "dropped large data" in text
+
+
+def test_a_librarys_object_is_warned_of_only_if_the_program_edits_it(run):
+    pytest.importorskip("jinja2")
+    lab = """
+        import jinja2, threading
+        pages = jinja2.Environment(loader=jinja2.DictLoader({"a": "{{ x }}"}))
+        pages.lock = threading.Lock()
+        def run(x): return pages.get_template("a").render(x=x)
+    """
+    assert run("lab.run(0); same(lab.run)", lab=lab) == []
+    (text,) = run("lab.pages.globals['x'] = 1; same(lab.run)")
+    assert "changed lab.pages, but" in text
+
+
 def test_a_function_without_a_module_is_mapped_and_shipped(run):
     script = """
         for text, k in [("k * x", 2), ("k * x", 3), ("k + x", 3)]:
@@ -241,10 +316,13 @@ def test_a_context_variable_that_the_program_has_set_is_warned_of(run):
 
 
 def test_modules_that_are_older_than_parallelz(tmp_path):
-    (tmp_path / "old.py").write_text("a = 1\nb = 1")
+    (tmp_path / "old.py").write_text(
+        "import time, zmq\n"
+        "a = 1\nb = 1\nstart, library = time.time(), zmq.ZMQError(msg=str(time.time()))\n"
+    )
     (tmp_path / "driver.py").write_text(
         "import os, old, parallelz\nc, pid = 1, os.getpid()\n"
-        "def run(_): return old.a, old.b, c, pid == os.getpid()"
+        "def run(_): old.start, old.library; return old.a, old.b, c, pid == os.getpid()"
     )
     (tmp_path / "job.py").write_text(
         "import old; old.a = 2\nimport driver, parallelz\nold.b = driver.c = 3\n"

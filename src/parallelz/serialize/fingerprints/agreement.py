@@ -15,7 +15,7 @@ import sys
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from types import FunctionType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.errors import CannotCache
@@ -28,6 +28,7 @@ from parallelz.serialize.fingerprints.values import PLAIN_TYPES, ValueHasher
 from parallelz.serialize.modules.program_settings import is_of_engine
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.serialize.reducers.table import by_name
 
 MAIN = "__main__"
 ATTRIBUTE = "<attribute "  # in the labels of parts
@@ -126,10 +127,18 @@ def parts_behind(
     main
         The variables of the program itself.
     """
+    owner_ids: set[int] = set()
     for module, name in roots:
         names = main if module == MAIN else getattr(sys.modules.get(module), "__dict__", {})
-        if name in names:
-            yield from _parts(f"{module}.{name}", name, names[name], _DEPTH_MAX)
+        if name not in names:
+            continue
+        value = names[name]
+        # After ``cut, add_word = _default.cut, _default.add_word``, read that object only once.
+        if type(value) is MethodType and module != MAIN and by_name(value):
+            if id(value.__self__) in owner_ids:
+                continue
+            owner_ids.add(id(value.__self__))
+        yield from _parts(f"{module}.{name}", name, value, _DEPTH_MAX)
 
 
 def _parts(label: str, name: str, value: Any, depth: int) -> Iterator[tuple[str, str, object]]:  # noqa: ANN401

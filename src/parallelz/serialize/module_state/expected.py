@@ -69,7 +69,9 @@ def _is_comparable(value: object) -> bool:
     if type(value) is FunctionType:  # typeguard's import hook adds its helpers to a module
         return user_modules.is_own(value.__module__)
     # A pattern of the package `regex`, for one, is compiled differently in each process.
-    modules = {str(type(each).__module__) for each in Contents(value).opaque}
+    # Settings in a library's dict, such as those of yacs, are not.
+    kinds = {type(each) for each in Contents(value).opaque}
+    modules = {str(kind.__module__) for kind in kinds if not issubclass(kind, dict)}
     packages = {name.partition(".")[0] for name in modules if not user_modules.is_own(name)}
     return packages <= _WITH_STEADY_PICKLES
 
