@@ -55,6 +55,7 @@ import numpy as np
 import own_lab.config
 from own_lab import config, models
 model, items = models.Child(), [0]
+def among(usual, rare): return [usual] * 97 + [rare] + [usual] * 2
 """
 
 
@@ -101,6 +102,10 @@ def warnings_of(tmp_path, monkeypatch):
         "f, items = lambda solve: solve(), [models.other] * 99 + [models.run]",
         "f, items = lambda solve: solve(), iter([models.other] * 99 + [models.run] * 2)",
         "f, items = lambda k: k[0](), iter([(models.other, 1), (models.Callable(), 2)])",
+        "f, items = lambda solve: solve(), among(models.other, models.run)",
+        "f, items = lambda solve: solve(), among(model.weigh, model.predict)",
+        "f, items = lambda k: k(), among(*map(functools.partial, [models.other, models.run]))",
+        "f, items = lambda kind: kind(), among(models.Callable.__base__, models.Model)",
         "f = lambda _: models.memo()",
         "f = lambda name: models.solvers[name]()",
         "f = lambda _: models.default.predict()",

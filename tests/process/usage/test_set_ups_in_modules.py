@@ -209,6 +209,30 @@ ONCE = {
             global done, device
             if not done: prepare(); device = "GPU".lower(); done = True
             return device""",
+    "property": """
+        class Backend:
+            _handle = None
+            @property
+            def handle(self):
+                if self._handle is None: prepare(); self._handle = 7
+                return self._handle
+        backend = Backend()
+        def set_up(): return backend.handle""",
+    "module under a local name": """
+        import importlib
+        done = False
+        def set_up():
+            lab = importlib.import_module("lab")
+            if not lab.done: prepare(); lab.done = True""",
+    "extended list": """
+        loaded = []
+        def set_up():
+            if not loaded: prepare(); loaded.extend(["library"])""",
+    "long memo that a helper fills": """
+        tables = {}
+        def fill(): prepare(); tables.update(dict.fromkeys(range(2000)))
+        def set_up():
+            if not tables: fill()""",
     "list": """
         done, steps = False, []
         def fill(into): into.append(1)
@@ -223,6 +247,32 @@ ONCE = {
 def test_workers_do_their_own_one_time_set_up(run, kind):
     script = "lab.run(0); lab.k = 2; same(lab.run); same(lab.run)"
     assert run(script, lab=SET_UP + dedent(ONCE[kind])) == []
+
+
+def test_an_unrelated_choice_leaves_a_set_up_to_the_workers(run):
+    learning = """
+        words = []
+        def learn(word):
+            if word not in words: words.append(word)
+        def task(x): return learn("quark"), words, run(x)
+    """
+    lab = SET_UP + dedent(ONCE["dict in a helper"]) + dedent(learning)
+    assert run("lab.run(0); lab.learn('gluon'); same(lab.task)", lab=lab) == []
+
+
+def test_a_new_object_travels_if_its_switches_guard_nothing(run):
+    lab = """
+        class Solver:
+            def __init__(self):
+                self.is_exact = self.is_loud = True
+                self.count = int(self.is_exact)
+            def solve(self):
+                self.has_run, self.count = True, max(self.count, 1)
+                return self.is_loud
+        solver = None
+        def run(x): return Solver().solve(), solver.solve()
+    """
+    assert run("lab.solver = lab.Solver(); lab.run(0); same(lab.run)", lab=lab) == []
 
 
 def test_a_new_object_that_is_set_up_stays_in_the_program(run):
@@ -442,6 +492,76 @@ PROGRAMS = {
         def set_up(): start(1)""",
         "lab.start(1)",
     ),
+    "the flag of that library is tested by the caller": (
+        """
+        done = False
+        def start(threads):
+            global done
+            prepare(); done = True
+        def set_up():
+            if not done: start(1)""",
+        "lab.start(1)",
+    ),
+    "a plugin uses a function of a library": (
+        """
+        from mimetypes import add_type, guess_type
+        loaded, ending = set(), f".{len(__file__)}{sum(__file__.encode())}"
+        def need(name):
+            if name not in loaded: add_type("x/" + name, ending); loaded.add(name)
+        def set_up(): need("fits"); return guess_type("a" + ending)""",
+        "lab.need('fits')",
+    ),
+    "data that was loaded on demand is only looked at": (
+        """
+        _rows = None
+        def rows():
+            global _rows
+            if _rows is None: prepare(); _rows = [1]
+            return _rows
+        def set_up(): return rows()""",
+        "len(lab.rows())",
+    ),
+    "a number that the set-up has assigned is replaced": (
+        """
+        size, done = None, False
+        def start():
+            global size, done
+            size, done = len(os.sep), True
+        def set_up():
+            if not done: start()
+            return size""",
+        "def main(): lab.run(0); lab.size = 20\nmain()",
+    ),
+    "a switch is set by its setter": (
+        """
+        is_fast = None
+        def configure(new):
+            global is_fast
+            is_fast = new; os.getpid() + 1
+        def set_up(new=None):
+            if new: configure(new)
+            return is_fast""",
+        "lab.configure(True)",
+    ),
+    "a name is read by a computed name": (
+        """
+        name = None
+        def choose(path):
+            global name
+            if name is None: name = os.path.basename(path)
+        def get_name(): return name
+        def set_up(key="name"): return globals()["get_" + key]()""",
+        "lab.choose('mine')",
+    ),
+    "a setting is in a closure": (
+        """
+        def made(rate=None, count=0):
+            def configure(new): nonlocal rate; rate = new
+            def get(): nonlocal count; count += len(os.sep); return rate
+            return configure, get
+        use, set_up = made()""",
+        "lab.use(2)",
+    ),
     "a set-up is reset": (
         """
         table, done = None, False
@@ -496,7 +616,7 @@ PROGRAMS = {
         is_fast = False
         def hurry():
             global is_fast
-            is_fast = True
+            is_fast = True; os.getpid()
         def get_speed(): return is_fast
         def set_up(name="speed"): return globals()["get_" + name]()""",
         "lab.hurry()",
@@ -506,7 +626,7 @@ PROGRAMS = {
         is_fast = False
         def hurry():
             global is_fast
-            if not is_fast: is_fast = True
+            if not is_fast: is_fast = True; os.getpid()
         def set_up(): return is_fast""",
         "lab.hurry()",
     ),
@@ -515,7 +635,7 @@ PROGRAMS = {
         steps = 10
         def configure(new):
             global steps
-            steps = new
+            steps = max(new, 1)
         def set_up(new=None):
             if new: configure(new)
             return steps""",
@@ -530,26 +650,38 @@ def test_the_programs_choice_arrives_and_workers_stay_set_up(run, name):
     assert run(f"{dedent(script)}\nsame(lab.run)", lab=SET_UP + dedent(lab)) == []
 
 
-# The tasks assign something with the same name as the setting.
+def test_a_driver_in_another_module_edits_what_a_set_up_has_built(run):
+    lab, _ = PROGRAMS["the script edits a table from which an index was built"]
+    driver = "import lab\ndef main(): lab.run(0); lab.table.append(2)"
+    script = "import driver; driver.main(); same(lab.run)"
+    assert run(script, lab=SET_UP + dedent(lab), driver=driver) == []
+
+
+# What the tasks do, and a change of the program that resembles it.
 LOOKALIKES = {
-    "another object": ("def work(): last.tol = solver.tol", "solver.tol"),
-    "an argument": (
-        "def work(result=None):\n    if result: result.size = result.size",
-        "solver.size",
-    ),
-    "a new object": ("def work(): Solver()", "solver.tol"),
-    "an object of another class": ("def work(): Fit().fit()", "solver.tol"),
-    "an object of the class": ("def work(): Solver().tighten()", "Solver.tol"),
-    "another module": ("def work(): other.work()", "tol"),
-    "another key": ("def work(): options['item'] = 1", "options['b']"),
-    "a computed key": ("def work(key='item'): options[key] = 1", "options['dt']"),
-    "another list": ("def work(): [].append(options)", "options['b']"),
+    "another object": ("last.tol = os.sep", "solver.tol = 2"),
+    "an argument": ("if result: result.size = result.size", "solver.size = 2"),
+    "an argument with a variable's name": ("if result: result.tol = os.sep", "tol = 2"),
+    "a new object": ("Solver()", "solver.tol = 2"),
+    "an object of another class": ("Fit().fit()", "solver.tol = 2"),
+    "an object of the class": ("Solver().tighten()", "Solver.tol = 2"),
+    "another module": ("other.work()", "tol = 2"),
+    "another key": ("options['item'] = 1", "options['b'] = 2"),
+    "a computed key": ("options[os.sep] = 1", "options['dt'] = 2"),
+    "another list": ("[].append(options)", "options['b'] = 2"),
+    "a helper that counts": ("count(dict(options), os.sep)", "options['b'] = True"),
+    "a helper that checks": ("check(options)", "options['b'] = True"),
+    "a helper that sets flags": ("mark(dict(options), os.sep)", "options['b'] = 2"),
+    "a name in a string": ("getattr(last, 'tol', os.sep)", "tol = 2"),
+    "another name in setattr": ("setattr(last, 'size', (tol, os.sep))", "tol = 2"),
+    "a set that is read": ("os.sep in names", "names.add(2)"),
+    "a list beside a memo": ("memo.setdefault(len(sizes), os.sep)", "work(); sizes.append(2)"),
 }
 
 
 @pytest.mark.parametrize("name", LOOKALIKES)
-def test_a_setting_travels_although_tasks_assign_its_name(run, name):
-    work, setting = LOOKALIKES[name]
+def test_a_setting_travels_although_tasks_do_something_like_it(run, name):
+    work, change = LOOKALIKES[name]
     lab = f"""
         import os, other, types
         class Solver:
@@ -558,12 +690,75 @@ def test_a_setting_travels_although_tasks_assign_its_name(run, name):
             def tighten(self): self.tol = os.sep
         class Fit:
             def fit(self): self.tol = os.sep
-        solver, last, tol, options = Solver(), types.SimpleNamespace(), None, {{"dt": 1}}
-        def run(x): return work(), {setting}
+        solver, last, tol = Solver(), types.SimpleNamespace(), None
+        options, names, sizes, memo = {{"dt": 1}}, set(), [], {{}}
+        def count(table, key): table[key] = 1
+        def check(table): return True
+        def mark(table, key): table[key] = True
+        def work(result=None):
+            {work}
+        def run(x):
+            work()
+            return solver.tol, solver.size, Solver.tol, tol, names, sizes, dt_and_b()
+        def dt_and_b(): return options["dt"], options.get("b")
     """
     other = "def work():\n    global tol\n    tol = 1"
-    script = f"exec({f'{setting} = 2'!r}, vars(lab)); same(lab.run)"  # unknown to the search
-    assert run(script, lab=dedent(lab) + work, other=other) == []
+    script = f"exec({change!r}, vars(lab)); same(lab.run)"  # as from a file of settings
+    assert run(script, lab=lab, other=other) == []
+
+
+UNSENDABLE = """
+    import threading, traitlets.utils.bunch, types, zmq
+    class Model:
+        def __call__(self): return 1
+    model, k, log, library = Model(), 1, None, traitlets.utils.bunch.Bunch()
+    app = types.SimpleNamespace(store=types.SimpleNamespace())
+    options = alias = {}
+    lock = threading.Lock()
+"""
+
+
+@pytest.mark.parametrize(
+    ("change", "read", "count"),
+    [
+        ("log = threading.Lock()", "lab.k", 0),
+        ("options['log'] = threading.Lock()", "len(alias)", 1),
+        ("app.store.log = threading.Lock()", "str(lab.app)", 1),
+        ("Model.__call__ = lambda self, it=threading.Lock(): 2", "lab.Model()()", 1),
+        ("model.log = threading.Lock()", "str(lab.model)", 1),
+        ("log = zmq.Frame(b'')", "str(lab.log)", 1),
+        ("library['cache'] = threading.Lock()", "len(lab.library)", 0),
+    ],
+)
+def test_a_change_that_cannot_travel_is_warned_of_if_it_matters(run, change, read, count):
+    lab = f"{dedent(UNSENDABLE)}def run(x): return {read}" if "alias" in read else UNSENDABLE
+    f = "lab.run" if "alias" in read else f"lambda x: {read}"
+    assert len(run(f"exec({change!r}, vars(lab)); each({f})", lab=lab)) == count
+
+
+def test_what_an_import_has_opened_gives_no_warning(run):
+    plugin = "import lab, threading; lab.log = threading.Lock()"
+    script = "import plugin; each(lambda x: str(lab.log))"
+    assert run(script, lab=UNSENDABLE, plugin=plugin) == []
+
+
+def test_a_module_that_goes_by_value_gives_no_warning(run):
+    script = """
+        import cloudpickle, random
+        lab.draw = lambda x, rng=random.Random(1): x
+        cloudpickle.register_pickle_by_value(lab)
+        try: same(lab.run)
+        finally: cloudpickle.unregister_pickle_by_value(lab)
+    """
+    texts = run(script, lab="draw = None\ndef run(x): return draw(x)")
+    assert not [text for text in texts if "has changed" in text]
+
+
+@pytest.mark.parametrize("later", ["importlib.reload(lab)", "lab.parts = None"])
+def test_an_object_that_was_changed_before_an_import_may_be_gone(run, later):
+    lab = "import numpy as np\nparts = {'k': 1, 'grid': np.ones(3)}"
+    script = f"import importlib; lab.parts['k'] = 2; import late; {later}; same(late.run)"
+    assert run(script, lab=lab, late="import lab\ndef run(x): return str(lab.parts)") == []
 
 
 DOUBTFUL = {
@@ -585,6 +780,14 @@ DOUBTFUL = {
             if not done: prepare(); done = True""",
         "lab.done = False; lab.run(0)",
         "lab.done",
+    ),
+    "a set that is cleared": (
+        """
+        loaded = set()
+        def set_up(name="fits"):
+            if name not in loaded: prepare(); loaded.add(name)""",
+        "lab.loaded.clear(); lab.run(0)",
+        "lab.loaded",
     ),
     "a computed name": (
         """
@@ -637,10 +840,9 @@ def test_a_choice_that_a_set_up_may_hide_is_warned_of(run, name):
 
 def test_a_memo_that_the_program_has_filled_stays_there(run, caplog):
     lab = """
-        import os
         memo, k, lock = {}, 1, None
         def run(x):
-            if x not in memo: memo[x] = k * x * len(os.sep)
+            if x not in memo: memo[x] = k * x
             return memo[x]
     """
     script = (
@@ -667,6 +869,9 @@ CONFIGURED = """
         steps = new
     def prepare(new=None):
         if new is not None: configure(new)
+    def reset_if(is_wanted):
+        global steps
+        if is_wanted: steps = 1
     def connect():
         global lock
         if lock is None: lock = threading.Lock()
@@ -692,6 +897,7 @@ def test_an_earlier_call_hides_no_setting(run, call):
     ("call", "setting"),
     [
         ("lab.prepare", "lab.steps"),
+        ("lab.reset_if, False", "lab.steps"),
         ("lab.merge, dt=1", "lab.options['dt']"),
         ("lambda: lab.solver.load(tol=1)", "lab.solver.tol"),
         ("lambda name='steps': setattr(lab, name, 1)", "lab.steps"),
@@ -703,6 +909,12 @@ def test_a_setting_that_a_direct_call_may_have_made_is_warned_of(run, call, sett
     )
     (text,) = set(run(script, lab=CONFIGURED))
     assert f"keeps its own value of {setting.partition('[')[0]}" in text
+
+
+def test_a_key_that_a_direct_call_may_have_added_is_warned_of(run):
+    script = "rc[:].apply_sync(lab.merge); lab.options['new'] = 5; same(lab.run)"
+    (text,) = set(run(script, lab=CONFIGURED))
+    assert "keeps its own value of lab.options" in text
 
 
 def test_what_an_initializer_and_the_program_have_both_opened_gives_no_warning(run):

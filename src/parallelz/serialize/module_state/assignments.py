@@ -19,7 +19,7 @@ from parallelz.system.imports import places
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
 from parallelz.system.imports.snapshots import Change
 
-BY_COMPUTED_NAME = frozenset(["setattr", "__setattr__", "globals", "vars", "__dict__"])
+_BY_COMPUTED_NAME = frozenset(["setattr", "__setattr__", "globals", "vars", "__dict__"])
 """With these words, code can assign a variable or an attribute without naming it."""
 
 _CONSTRUCTORS = ("__init__", "__post_init__")
@@ -82,9 +82,7 @@ class Code:
     def _cached_properties_of(self, change: Change) -> list[FunctionType]:
         """Return the method behind ``backend.pid``, if that is a `cached_property`."""
         member = _member_of(change.node.value, change.names[-1])
-        if type(member) is cached_property and member.func in self.functions:
-            return [member.func]
-        return []
+        return [member.func] if type(member) is cached_property else []
 
     def _flag_helpers(self, users: list[FunctionType], change: Change) -> list[FunctionType]:
         """Return the helpers in calls like ``once(state, "library")``, which set a flag."""
@@ -117,7 +115,7 @@ class Code:
             return True
         if change.place[0] not in (ATTRIBUTE, FIELD):  # as in ``options.update(values)``
             return any(_fills(user, change) for user in self.users_of(change))
-        setters = (each for word in BY_COMPUTED_NAME for each in self.by_word.get(word, ()))
+        setters = (each for word in _BY_COMPUTED_NAME for each in self.by_word.get(word, ()))
         return any(_has_holder(setter, change) for setter in setters)
 
     def set_up_flag_of(self, obj: object) -> str:
@@ -154,8 +152,7 @@ def _writes(function: FunctionType, change: Change) -> bool:
     if change.value is change.old:  # a memo that has grown too long to compare by its keys
         return _changes_in_place(function, change.value, change)
     if kind in (ATTRIBUTE, FIELD):  # ``setattr(state, "done", True)``
-        is_named_flag = change.value is True and key in facts.texts
-        return is_named_flag and not facts.words.isdisjoint(BY_COMPUTED_NAME)
+        return key in facts.texts and not facts.words.isdisjoint(_BY_COMPUTED_NAME)
     # ``memo[x] = y`` adds a key, and ``done[name] = True`` fills a blank. Tasks do both
     # themselves. But ``options["dt"] = 2`` replaces a value, and is the program's setting.
     is_setting = kind == ITEM and not is_blank(change.old)

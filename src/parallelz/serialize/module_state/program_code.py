@@ -12,7 +12,7 @@ from inspect import CO_VARARGS, CO_VARKEYWORDS
 from types import CodeType, FunctionType
 
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.module_state.assignments import BY_COMPUTED_NAME, Code
+from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.module_state.reads import attributes_of
 from parallelz.serialize.modules.script import script_texts
 from parallelz.system.imports.snapshots import Change, Snapshot
@@ -57,7 +57,7 @@ class ProgramCode:
 
     def computes_names(self) -> bool:
         """Return whether it may assign variables without naming them, as with `setattr`."""
-        return not self._words.isdisjoint(BY_COMPUTED_NAME)
+        return not self._words.isdisjoint(["setattr", "globals"])
 
     @cached_property
     def unreached_by_word(self) -> dict[str, list[FunctionType]]:

@@ -100,8 +100,12 @@ class EngineWrites:
         """Return whether they have assigned a place, whatever their arguments were."""
         if self._sent.assigns(change):
             return True
-        writers = self._code.writers_of(change)
-        return any(self._sent.is_called(k) and not _has_branches(k) for k in writers)
+        for writer in filter(self._sent.is_called, self._code.writers_of(change)):
+            # ``options.update(values)`` does not tell which keys it sets.
+            names = {name for _, name in facts_of(writer.__code__).assignments}
+            if change.place[1] in names - {""} and not _has_branches(writer):
+                return True
+        return False
 
     def is_possible(self, change: Change) -> bool:
         """Return whether they may have assigned a place."""

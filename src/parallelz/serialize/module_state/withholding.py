@@ -51,7 +51,7 @@ def withheld_among(
     changes: Collection[Change], tasks: Code, program: ProgramCode
 ) -> dict[Change, Withheld]:
     """Return the changes that workers make for themselves."""
-    # An import's change, such as a plugin in a registry, is no trace of a task's code.
+    # The changes of imports are always sent, and a package may make thousands.
     own = [change for change in changes if not change.is_by_import]
     return _Decision(own, tasks, program).withheld()
 
@@ -68,7 +68,7 @@ class _Decision:
             writer: None
             for change, writers in self._writers.items()
             for writer in writers
-            if _is_flag(change, writer) or reads_variable(writer, change)
+            if _is_guard(change, writer)
         }
         self._add_lists_of_set_ups()
 
@@ -128,8 +128,10 @@ class _Decision:
         writers = self._writers[change]
         if self._program.assigns(change):
             # ``lab._loaded.clear()`` only makes the program's set-up run again.
-            is_guard = any(_is_flag(change, k) and reads_variable(k, change) for k in writers)
-            return not is_guard or self._only_builds_values(writers)
+            is_tested_flag = any(
+                _is_flag(change, k) and reads_variable(k, change) for k in writers
+            )
+            return not is_tested_flag or self._only_builds_values(writers)
         if _is_made_on_demand(change) and self._only_builds_values(writers):
             return True  # ``setattr(settings(), name, value)``
         for writer in filter(self._program.calls, writers):
@@ -149,27 +151,25 @@ class _Decision:
 
         Tasks that could call ``configure(steps)`` still get the program's ``STEPS``.
         """
-        if not self._replaces_default(change):
+        is_empty = type(change.old) in (dict, list) and not change.old
+        is_filled = is_blank(change.old) or is_empty or change.old is change.value
+        if is_filled or not _is_variable(change):
             return False
         # Not ``if _backend != name: library.use(name); _backend = name``.
-        return not any(reads_variable(writer, change) for writer in self._writers[change])
-
-    def _replaces_default(self, change: Change) -> bool:
-        if not _is_variable(change) or is_blank(change.old) or change.old is change.value:
-            return False
-        return not any(_is_flag(change, writer) for writer in self._writers[change])
+        return not any(_is_guard(change, writer) for writer in self._writers[change])
 
     def _may_be_chosen(self, change: Change) -> bool:
         """Return whether a withheld change may be more than the trace of a call."""
         if self._program.assigns(change):
             return True
-        if self._replaces_default(change) and self._program.computes_names():
-            return True  # ``setattr(config, name, value)``
         if not _is_variable(change):
             return False  # the arguments of a call choose only which entries a memo has
-        for writer in filter(self._program.calls, self._writers[change]):
-            if _is_flag(change, writer):
-                continue
+        writers = self._writers[change]
+        if any(_is_flag(change, writer) for writer in writers):
+            return False
+        if type(change.value) in ATOMS and self._program.computes_names():
+            return True  # ``setattr(config, name, value)``
+        for writer in filter(self._program.calls, writers):
             if self._program.passes_arguments(writer):  # ``start("mine.bsp")``
                 return True
             if writer not in self._set_ups:  # ``load()``, and ``if is_stale: load()``
@@ -196,12 +196,15 @@ class _Decision:
         return all(self._is_stateless[writer] for writer in writers)
 
 
+def _is_guard(change: Change, writer: FunctionType) -> bool:
+    """Return whether a change may keep a function from running, or from doing its work."""
+    return _is_flag(change, writer) or reads_variable(writer, change)
+
+
 def _is_flag(change: Change, writer: FunctionType) -> bool:
     """Return whether a change only marks that something was done, like ``state = "up"``."""
     if type(change.node.value) is set:  # ``_loaded.add(name)``
         return True
-    if type(change.value) not in ATOMS:
-        return False
     constants = writer.__code__.co_consts
     return any(type(k) is type(change.value) and k == change.value for k in constants)
 

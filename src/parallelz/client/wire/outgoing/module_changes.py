@@ -61,6 +61,7 @@ class ModuleChanges:
         self._on_engines = EngineWrites(linter.names.direct_code)
         sources = user_modules.current().sources
         current = snapshots.current()
+        # A package that is too large to ship has snapshots, too.
         self._snapshots = {name: current[name] for name in current if name in sources}
         self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
         self._readings: Readings = {}
@@ -154,7 +155,7 @@ class ModuleChanges:
         self._add_states_at_import()
         self._add_versions(sent)
         self._add_names()
-        unsent = [k for k in changes if k not in sent or sent[k] is Rank.CONTESTED]
+        unsent = [change for change in changes if change not in sent]
         self._add_expected(unsent)
         for label, (change, _) in self._missing.items():
             if type(change.old) is FunctionType:
@@ -201,6 +202,7 @@ class ModuleChanges:
                 reasons[change] = Withheld("an initializer or a direct call has set it")
             elif change in withheld:
                 reasons[change] = withheld[change]
+            # Engines write the order of keys in any case, so it needs its value.
             elif self._on_engines.is_possible(change) and not _is_order_of_keys(change):
                 ranks[change] = Rank.CONTESTED
             else:
