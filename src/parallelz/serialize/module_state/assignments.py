@@ -82,7 +82,8 @@ class Code:
     def _cached_properties_of(self, change: Change) -> list[FunctionType]:
         """Return the method behind ``backend.pid``, if that is a `cached_property`."""
         member = _member_of(change.node.value, change.names[-1])
-        return [member.func] if type(member) is cached_property else []
+        method = member.func if type(member) is cached_property else None
+        return [method] if type(method) is FunctionType else []
 
     def _flag_helpers(self, users: list[FunctionType], change: Change) -> list[FunctionType]:
         """Return the helpers in calls like ``once(state, "library")``, which set a flag."""
