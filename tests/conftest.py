@@ -9,6 +9,7 @@ import itertools
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -27,8 +28,10 @@ from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
 from parallelz.engine.preloading import choice
+from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.modules import program_settings
 from parallelz.system.imports import hook, snapshots
+from parallelz.system.processes.forks import FORKS_SAFELY, library_with_threads
 from parallelz.system.processes.process_signals import HANG_UP
 
 if sys.platform != "win32":
@@ -326,6 +329,34 @@ def _description(left: object, before: set[object]) -> str | None:
         if process.status() != psutil.STATUS_ZOMBIE and "resource_tracker" not in command:
             return command
     return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run a test that needs forks in a new pytest, if earlier tests have left threads here."""
+    if not (pyfuncitem.get_closest_marker("forks") and library_with_threads()):
+        return None
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "-n0",
+        "-pno:cacheprovider",
+        pyfuncitem.nodeid,
+    ]
+    done = subprocess.run(
+        command, cwd=pyfuncitem.config.rootpath, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return True
+
+
+@pytest.fixture(params=["bare", "cluster"] if FORKS_SAFELY else ["cluster"])
+def back_end(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Run a test of forked maps both ways: on bare forks, and on a forked cluster."""
+    monkeypatch.setenv(SWITCH_VARIABLE, "1" if request.param == "cluster" else "")
+    return request.param
 
 
 @pytest.fixture(autouse=True)

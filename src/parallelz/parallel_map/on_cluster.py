@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, suppress
+from typing import cast
 
-from parallelz.errors import is_parallelz_error
+from parallelz.client.results.failure_table import add_item_note
+from parallelz.errors import EngineError, is_parallelz_error
 from parallelz.parallel_map.cluster_choice import CacheMiss, ClusterChoice
 from parallelz.parallel_map.finished import MapResults
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.map_errors import end_map
 from parallelz.parallel_map.placement import Placement
 from parallelz.parallel_map.workers import Workers
+from parallelz.serialize.mutable_members import of_classes
 
 __tracebackhide__ = is_parallelz_error
 
@@ -47,6 +50,11 @@ def _run_on(place: AbstractContextManager[Workers], call: MapCall, results: MapR
         except BaseException as error:
             results.stop_early(error, end)
             raise
+    if call.return_exceptions:  # a worker that has died cannot describe its item
+        for error in of_classes(results.values, lambda kind: issubclass(kind, EngineError)):
+            add_item_note(
+                cast("EngineError", error), cast("list[list[object]]", call.sequences)
+            )
     results.streams = workers.view._streams
     if workers.view.cache:
         from parallelz.client.cache.results import CACHED  # slow to import

@@ -39,6 +39,7 @@ def run(tmp_path):
     return run
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_seed_of_the_program_gives_a_warning_only_if_tasks_rely_on_it(run):
     run("""
 import random
@@ -65,6 +66,7 @@ with parallelz.using(n=1):
 """)
 
 
+@pytest.mark.usefixtures("back_end")
 def test_maps_inside_a_seeded_task_repeat_and_leave_its_numbers_alone(run):
     run("""
 import random

@@ -17,6 +17,7 @@ import numpy as np
 import pytest
 
 import parallelz
+from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.map_data import copy_time
 
 pytestmark = pytest.mark.process
@@ -26,9 +27,12 @@ quiet_map = functools.partial(parallelz.map, n=2, progress=False)
 NUMBERS = range(12)
 
 
-@pytest.fixture(params=[pytest.param("forks", marks=needs_forks), "block"])
-def anywhere(request):
-    if request.param == "forks":
+@pytest.fixture(
+    params=[*(pytest.param(k, marks=needs_forks) for k in ("forks", "cluster")), "block"]
+)
+def anywhere(request, monkeypatch):
+    if request.param != "block":
+        monkeypatch.setenv(SWITCH_VARIABLE, "1" * (request.param == "cluster"))
         yield
     else:
         with parallelz.using(n=2):
@@ -69,6 +73,7 @@ def new_mesh():
 
 
 @pytest.mark.linux(reason="only Linux shows the mappings")
+@pytest.mark.usefixtures("back_end")
 def test_workers_map_the_arrays_of_a_partial_from_one_place():
     def add(ones, twos, k):
         ones[0] += twos[k]
@@ -175,6 +180,7 @@ def test_seeds_cached_results_and_errors_do_not_depend_on_copies(tmp_path):
 
 
 @in_a_script
+@pytest.mark.usefixtures("back_end")
 def test_forks_copy_large_items_themselves_but_share_shared_memory():
     def work(mesh, window, slot):
         window += 1
@@ -189,6 +195,7 @@ def test_forks_copy_large_items_themselves_but_share_shared_memory():
 
 
 @in_a_script
+@pytest.mark.usefixtures("back_end")
 def test_forks_accept_what_cannot_be_pickled_only_without_copies():
     rows = [[np.ones(1000), None] for _ in range(4)]
     rows[1][1] = threading.local()

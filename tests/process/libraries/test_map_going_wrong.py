@@ -20,6 +20,7 @@ QUIET = {"n": 1, "progress": False}
 
 @pytest.mark.parametrize("chunksize", [None, 4])
 @pytest.mark.parametrize("length", [1, 200_000])
+@pytest.mark.usefixtures("back_end")
 def test_an_error_has_all_finished_results(chunksize, length):
     def fit(number):
         return np.full(length, 1 / (10 - number))
@@ -32,12 +33,14 @@ def test_an_error_has_all_finished_results(chunksize, length):
     assert "10 results had finished" in raised.value.__notes__[-1]
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_crash_has_them_too():
     with pytest.raises(parallelz.EngineError) as raised:
         parallelz.map(lambda x: x or os._exit(1), [5, 6, 0], **QUIET)
     assert raised.value.results == {0: 5, 1: 6}
 
 
+@pytest.mark.usefixtures("back_end")
 def test_results_of_the_users_exception_stay_but_not_those_of_a_nested_map():
     def fit(number):
         if not number:
@@ -77,8 +80,12 @@ list(parallelz.{}(fit, ["Sirius", "Vega", "Rigel"], n=1, progress=False))
 
 
 @pytest.mark.posix(reason="it sends SIGINT")
-@pytest.mark.parametrize("method", ["map", "imap"])
-def test_ctrl_c_shows_the_item_and_its_lines(tmp_path, method):
+@pytest.mark.parametrize(
+    ("method", "back_end"),
+    [("map", "bare"), ("map", "cluster"), ("imap", "cluster")],
+    indirect=["back_end"],
+)
+def test_ctrl_c_shows_the_item_and_its_lines(tmp_path, method, back_end):
     (script := tmp_path / "script.py").write_text(INTERRUPTED.format(method))
     done = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
     assert "Item 1 ('Vega') had run longest" in done.stderr
@@ -123,6 +130,7 @@ def test_imap_refuses_bad_input_at_the_call(monkeypatch):
         parallelz.imap(abs, [1], desc="fits")
 
 
+@pytest.mark.usefixtures("back_end")
 def test_habits_of_other_libraries(capsys):
     pandas = pytest.importorskip("pandas")
     with pytest.warns(parallelz.UsageWarning, match="itertuples"):
@@ -144,6 +152,7 @@ print(parallelz.map(total, [4], n=1, progress=False))
 
 
 @pytest.mark.linux(reason="the worker is a fork")
+@pytest.mark.usefixtures("back_end")
 def test_a_fork_does_not_take_an_import_of_the_program_for_its_own(tmp_path):
     (tmp_path / "analysis.py").write_text(NESTED)
     command = [sys.executable, "-c", "import analysis"]

@@ -64,6 +64,7 @@ class Editor:
                 ask("continue", {"threadId": thread})
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_breakpoint_in_a_task_is_shown(tmp_path):
     (script := tmp_path / "script.py").write_text(SCRIPT)
     editor = Editor(script)

@@ -21,6 +21,7 @@ SPAWN = multiprocessing.get_context("spawn")
 
 
 @pytest.mark.parametrize("options", [{}, {"chunksize": 4}, {"context": SPAWN}])
+@pytest.mark.usefixtures("back_end")
 def test_it_gives_what_a_loop_gives_with_writable_arrays(options):
     def centre(frame, offset):
         frame -= offset
@@ -33,6 +34,7 @@ def test_it_gives_what_a_loop_gives_with_writable_arrays(options):
     assert frames[5][0] == 5
 
 
+@pytest.mark.usefixtures("back_end")
 def test_the_first_error_ends_it_at_once():
     def fit(name):
         time.sleep(600) if name == "slow" else int(name)
@@ -42,6 +44,7 @@ def test_the_first_error_ends_it_at_once():
     assert "Arguments of item 1: 'bad'" in raised.value.__notes__
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_crash_names_its_item_or_costs_only_that():
     def crash(name):
         return os._exit(3) if name == "b" else name
@@ -53,6 +56,7 @@ def test_a_crash_names_its_item_or_costs_only_that():
     assert (first, type(lost), last) == ("a", parallelz.EngineError, "c")
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_seed_and_a_cache_give_the_same_numbers_on_any_workers(tmp_path, capsys):
     def draw(_):
         return parallelz.rng().random()
@@ -64,6 +68,7 @@ def test_a_seed_and_a_cache_give_the_same_numbers_on_any_workers(tmp_path, capsy
     assert "Found 4 of 6" in capsys.readouterr().err
 
 
+@pytest.mark.usefixtures("back_end")
 def test_threads_and_nested_maps_share_nothing():
     def inner(count):
         return sum(parallelz.map(abs, range(count), n=1, progress=False))
@@ -120,6 +125,7 @@ parallelz.map(fit, range(4), n=2)
 
 
 @pytest.mark.posix(reason="it uses a pseudo-terminal")
+@pytest.mark.usefixtures("back_end")
 def test_output_appears_above_an_untorn_bar(tmp_path):
     (script := tmp_path / "script.py").write_text(NOISY)
     with Terminal([sys.executable, str(script), str(tmp_path / "go")]) as shown:
@@ -132,6 +138,7 @@ def test_output_appears_above_an_untorn_bar(tmp_path):
     assert re.fullmatch(r"fit: 100%\|.*\| 4/4 \[.*\]", bar)
 
 
+@pytest.mark.usefixtures("back_end")
 def test_a_script_shows_one_typo_once(tmp_path):
     script = "import parallelz\nparallelz.map(lambda x: reslt, range(100), n=2)\n"
     (tmp_path / "script.py").write_text(script)

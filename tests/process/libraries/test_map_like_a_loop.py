@@ -12,6 +12,7 @@ from helpers_daemons import need
 from helpers_fork_scripts import FORK_ROWS, PLOTS
 from helpers_map_scripts import ROWS, Error, Warns
 
+from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.system.processes.forks import FORKS_SAFELY
 
 pytestmark = pytest.mark.process
@@ -34,6 +35,8 @@ def each(f, items, **options):
 # As on a larger computer. Threads that spin would slow down a small one.
 THREADS = {"OMP_NUM_THREADS": "4", "OMP_WAIT_POLICY": "passive", "OPENBLAS_NUM_THREADS": "1"}
 
+FORKED = ("forks", "cluster")  # bare forks where possible, and always a forked cluster
+
 
 def run(script, directory, *wrapper):
     directory.mkdir()
@@ -42,7 +45,7 @@ def run(script, directory, *wrapper):
     return subprocess.run(
         command,
         cwd=directory,
-        env=os.environ | THREADS,
+        env=os.environ | THREADS | {SWITCH_VARIABLE: "1" * (directory.name == "cluster")},
         capture_output=True,
         text=True,
         timeout=200,
@@ -52,13 +55,13 @@ def run(script, directory, *wrapper):
 
 @pytest.mark.parametrize("name", ROWS)
 def test_script(name, tmp_path):
-    compare(ROWS[name], tmp_path, ("forks", "spawn") if FORKS_SAFELY else ("spawn",))
+    compare(ROWS[name], tmp_path, (*FORKED, "spawn") if FORKS_SAFELY else ("spawn",))
 
 
 @pytest.mark.linux(reason="only Linux forks the program")
 @pytest.mark.parametrize("name", FORK_ROWS)
 def test_script_with_forks(name, tmp_path):
-    compare(FORK_ROWS[name], tmp_path, ["forks"])
+    compare(FORK_ROWS[name], tmp_path, FORKED)
 
 
 @pytest.mark.service
@@ -80,7 +83,7 @@ def compare(row, tmp_path, kinds_of_workers):
     for workers in kinds_of_workers:
         done = run(row.script, tmp_path / workers)
         said = f"with {workers}:\n{done.stderr}"
-        match getattr(row, workers):
+        match row.forks if workers in FORKED else row.spawn:
             case Error(pattern):
                 assert done.returncode == 1, said
                 assert re.search(pattern, done.stderr), said

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize("context", [None, multiprocessing.get_context("spawn")])
+@pytest.mark.usefixtures("back_end")
 def test_the_data_of_its_function_is_freed_without_the_collector(context):
     def analyse():
         frames = np.ones((2, 200_000))
@@ -44,6 +45,7 @@ print((peak() - before) / nbytes)
 
 @pytest.mark.linux(reason="it reads the peak of memory from /proc")
 @pytest.mark.parametrize("count", [40, pytest.param(4000, marks=pytest.mark.extended)])
+@pytest.mark.usefixtures("back_end")
 def test_array_results_do_not_take_twice_their_size(count):
     ratio = subprocess.check_output([sys.executable, "-c", ARRAYS, str(count)], timeout=120)
     assert float(ratio) < 1.7

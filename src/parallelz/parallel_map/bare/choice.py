@@ -6,6 +6,7 @@ something, the worker has a simpler version of the feature.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Iterable
 
@@ -19,8 +20,8 @@ from parallelz.system.files.descriptors import open_files_max
 from parallelz.system.processes.fork_links import has_file_size_limit
 from parallelz.system.processes.forks import FORKS_SAFELY
 
-is_allowed = True
-"""Tests set this to False, to run the same maps on a forked cluster."""
+SWITCH_VARIABLE = "_PARALLELZ_NO_BARE_FORKS"
+"""Private: tests set this, to run the same maps and scripts on a forked cluster."""
 
 FILES_PER_WORKER = 6
 OTHER_FILES_COUNT = 256
@@ -46,7 +47,7 @@ def why_not_bare(placement: Placement) -> str:
         return f"it has the option {min(flags)}"
     if not (FORKS_SAFELY and wants_forks(call.context)) or is_kernel_or_engine():
         return "its workers are not forks"
-    if not is_allowed:
+    if os.environ.get(SWITCH_VARIABLE):
         return "bare forks are switched off"
     if has_file_size_limit():
         return "the size of files is limited"

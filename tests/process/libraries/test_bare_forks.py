@@ -1,0 +1,271 @@
+"""What a cluster does for a map, and the program must do itself if it forks the workers."""
+
+import logging
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import time
+from functools import partial
+
+import numpy as np
+import psutil
+import pytest
+from helpers_terminal import Terminal
+
+import parallelz
+from parallelz.parallel_map.places import bare_forks
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.forks,
+    pytest.mark.linux(reason="only Linux forks the program"),
+]
+
+QUIET = {"n": 2, "progress": False}
+TIMEOUT_S = 60
+
+
+def wait_until(is_true):
+    give_up_s = time.monotonic() + TIMEOUT_S
+    while not is_true():
+        assert time.monotonic() < give_up_s
+        time.sleep(0.02)
+
+
+def command_for(tmp_path, script, **modules):
+    for name, source in {
+        "script": f"import parallelz\n{textwrap.dedent(script)}",
+        **modules,
+    }.items():
+        (tmp_path / f"{name}.py").write_text(textwrap.dedent(source))
+    return [sys.executable, str(tmp_path / "script.py")]
+
+
+def run(tmp_path, script, **modules):
+    command = command_for(tmp_path, script, **modules)
+    done = subprocess.run(
+        command,
+        cwd=tmp_path,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def test_an_ordinary_script_needs_no_cluster_and_imports_no_client(tmp_path):
+    script = """
+        import logging, os, sys
+        logging.basicConfig(level="DEBUG", filename="log")
+        table = open(__file__)
+        print(set(parallelz.map(lambda _: os.getppid(), range(9))) == {os.getpid()})
+        print([name for name in sys.modules if name.startswith("parallelz.client.wire")])
+    """
+    assert run(tmp_path, script).stdout == "True\n[]\n"
+    assert "runs on bare forks" in (tmp_path / "log").read_text()
+
+
+def test_the_log_says_why_a_map_takes_the_cluster(caplog):
+    caplog.set_level(logging.DEBUG, "parallelz.parallel_map")
+    nodes = [[1], [2]]
+    is_first = partial(lambda graph, node: node is graph[0], nodes)
+    assert parallelz.map(is_first, nodes, **QUIET) == [True, False]
+    assert "because its items are part of data that its function uses" in caplog.text
+    assert parallelz.map(lambda x: x or breakpoint(), [1], **QUIET) == [1]
+    assert "because its code names breakpoint" in caplog.text
+
+
+def test_slow_items_among_quick_ones_run_at_the_same_time(tmp_path):
+    def meet(number):
+        if 5000 <= number < 5003:
+            (tmp_path / str(number)).touch()
+            wait_until(lambda: len([*tmp_path.iterdir()]) == 3)
+        return number
+
+    assert parallelz.map(meet, range(9000), n=3, progress=False) == [*range(9000)]
+
+
+def test_a_crash_among_quick_items_costs_one_of_them():
+    def pair(number):
+        return (number, "") if number % 4000 != 3999 else os.kill(os.getpid(), signal.SIGKILL)
+
+    values = parallelz.map(pair, range(12_000), return_exceptions=True, **QUIET)
+    assert [k for k, each in enumerate(values) if each != (k, "")] == [3999, 7999, 11_999]
+
+
+def test_a_worker_that_dies_between_two_items_costs_none(monkeypatch):
+    numbers_for = bare_forks.Dealer.numbers_for
+
+    def dying(dealer, worker):
+        for turn, number in enumerate(numbers_for(dealer, worker)):
+            if turn == 5:
+                os._exit(1)
+            yield number
+
+    monkeypatch.setattr(bare_forks.Dealer, "numbers_for", dying)
+    assert parallelz.map(str, range(30), **QUIET) == [*map(str, range(30))]
+    monkeypatch.setattr(bare_forks.Dealer, "numbers_for", lambda *_: os._exit(7))
+    with pytest.raises(parallelz.EngineError, match="exit code 7"):
+        parallelz.map(str, range(30), **QUIET)
+
+
+def test_a_kill_for_memory_says_so(tmp_path, monkeypatch):
+    """A file stands for the kernel's count of its kills."""
+    monkeypatch.setattr(bare_forks.OomCounter, "read", lambda _: len([*tmp_path.iterdir()]))
+    program = psutil.Process()
+    others = len(program.children())
+
+    def grow(number):
+        wait_until(lambda: len(program.children()) == others + 2)  # the guard has started
+        (tmp_path / "kill").touch()
+        os.write(2, b"allocating\n")
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    with pytest.raises(
+        parallelz.EngineError, match=r"(?s)ran out of memory.*too large.*allocating"
+    ):
+        parallelz.map(grow, [0], **QUIET)
+
+
+def test_an_error_lets_other_tasks_clean_up_but_not_answer(tmp_path):
+    def work(number):
+        if number:
+            wait_until((tmp_path / "started").exists)
+            raise KeyError(number)
+        try:
+            subprocess.run(
+                f"echo $$ > {tmp_path}/pid; mv {tmp_path}/pid {tmp_path}/started; sleep 600",
+                shell=True,
+                check=False,
+            )
+        except KeyboardInterrupt:
+            (tmp_path / "cleaned").touch()
+        return "nonsense"
+
+    with pytest.raises(KeyError) as raised:
+        parallelz.map(work, range(2), **QUIET)
+    assert raised.value.results == {}
+    assert (tmp_path / "cleaned").exists()
+    wait_until(partial(has_ended, int((tmp_path / "started").read_text())))
+
+
+def has_ended(pid):
+    try:
+        return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+@pytest.mark.usefixtures("back_end")
+def test_workers_and_their_programs_stop_and_die_with_the_program(tmp_path):
+    script = """
+        import os, subprocess, time
+
+        def work(is_daemon):
+            program = subprocess.Popen(["sleep", "600"], start_new_session=is_daemon)
+            time.sleep(0.5)
+            print(os.getpid(), program.pid)
+            program.wait()
+
+        parallelz.map(work, [False, True], n=2, progress=False)
+    """
+    command = command_for(tmp_path, script)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as program:
+        try:
+            pids = [int(pid) for _ in range(2) for pid in program.stdout.readline().split()]
+            processes = [*map(psutil.Process, pids)]
+            program.send_signal(signal.SIGSTOP)
+            wait_until(lambda: {k.status() for k in processes} == {psutil.STATUS_STOPPED})
+            program.send_signal(signal.SIGCONT)
+            wait_until(lambda: psutil.STATUS_STOPPED not in {k.status() for k in processes})
+        finally:
+            program.kill()
+    wait_until(lambda: all(map(has_ended, pids)))
+
+
+@pytest.mark.usefixtures("back_end")
+def test_output_keeps_the_order_of_quick_items_and_ends_its_lines(capsys):
+    parallelz.map(lambda x: print(x, end="") or x, range(5), n=1, progress=False)
+    assert capsys.readouterr().out == "0\n1\n2\n3\n4\n"
+
+
+@pytest.mark.usefixtures("back_end")
+def test_a_result_that_cannot_be_unpickled_costs_only_its_item():
+    class Fragile:
+        def __reduce__(self):
+            return int, ("no number",)
+
+    values = parallelz.map(
+        lambda x: x or Fragile(), ["a", "", "b"], return_exceptions=True, **QUIET
+    )
+    assert values[::2] == ["a", "b"]
+    assert "cannot be made here: ValueError" in str(values[1])
+
+
+@pytest.mark.usefixtures("back_end")
+def test_results_have_the_programs_own_local_classes():
+    class Fit:
+        pass
+
+    assert type(parallelz.map(lambda _: Fit(), [0], **QUIET)[0]) is Fit
+
+
+@pytest.mark.usefixtures("back_end")
+def test_a_task_that_writes_to_its_row_leaves_the_others_alone():
+    grid = np.zeros((4, 3))
+
+    def change(row):
+        row += 1
+        return grid.sum()
+
+    assert parallelz.map(change, grid, n=1, progress=False) == [0] * 4
+
+
+@pytest.mark.usefixtures("back_end")
+def test_a_task_that_leaves_its_directory_gets_a_warning(tmp_path):
+    with pytest.warns(parallelz.CorrectnessWarning, match="changed the working directory"):
+        parallelz.map(lambda path: os.chdir(path) or 1, [str(tmp_path)], **QUIET)
+
+
+# Its functions come from text, so that they count as a library's.
+LIBRARY = """
+    library = {"__name__": "library"}
+    exec('''
+    import parallelz
+
+    def total(count):
+        with parallelz.Client() as rc:
+            return sum(rc.load_balanced_view().map_sync(abs, range(count)))
+
+    def halve(number):
+        breakpoint()
+        return number / 2
+    ''', library)
+"""
+
+
+@pytest.mark.usefixtures("back_end")
+def test_a_library_opens_a_client_and_skips_a_breakpoint_without_a_terminal(tmp_path):
+    script = f"""{LIBRARY}
+    print(parallelz.map(lambda x: library["total"](x) + library["halve"](x), [4], n=1))
+    """
+    done = run(tmp_path, script)
+    assert done.stdout == "[8.0]\n"
+    assert "The breakpoint in halve" in done.stderr
+
+
+def test_a_library_stops_at_a_breakpoint_on_the_terminal(tmp_path):
+    script = f"""{LIBRARY}
+    print("got", parallelz.map(lambda x: library["halve"](x), [14]))
+    """
+    with Terminal(command_for(tmp_path, script)) as shown:
+        shown.wait_until(lambda text: "(Pdb)" in text)
+        shown.press(b"p number * 3\n")
+        shown.wait_until(lambda text: "\n42" in text)
+        shown.press(b"c\n")
+        assert shown.wait_end() == 0
+        assert "got [7.0]" in shown.text
