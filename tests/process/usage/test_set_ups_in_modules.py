@@ -519,7 +519,7 @@ PROGRAMS = {
             if _rows is None: prepare(); _rows = [1]
             return _rows
         def set_up(): return rows()""",
-        "len(lab.rows())",
+        "len(lab.rows()); setattr(lab, 'k', 2)",
     ),
     "a number that the set-up has assigned is replaced": (
         """
@@ -546,12 +546,12 @@ PROGRAMS = {
     "a name is read by a computed name": (
         """
         name = None
-        def choose(path):
+        def choose():
             global name
-            if name is None: name = os.path.basename(path)
+            if name is None: name = os.path.basename(__file__)
         def get_name(): return name
         def set_up(key="name"): return globals()["get_" + key]()""",
-        "lab.choose('mine')",
+        "lab.choose()",
     ),
     "a setting is in a closure": (
         """
@@ -561,6 +561,27 @@ PROGRAMS = {
             return configure, get
         use, set_up = made()""",
         "lab.use(2)",
+    ),
+    "a helper loads the dictionary early": (
+        """
+        words = None
+        def load():
+            global words
+            if words is None: prepare(); words = ["a"]
+        def warm_up(): load()
+        def set_up(): load(); return words""",
+        "lab.warm_up()",
+    ),
+    "a list that tasks could replace is assigned by a computed name": (
+        """
+        sizes = [1]
+        def configure(new):
+            global sizes
+            sizes = new
+        def set_up(new=None):
+            if new: configure(new)
+            return sizes""",
+        "setattr(lab, 'sizes', [5])",
     ),
     "a set-up is reset": (
         """
@@ -660,8 +681,11 @@ def test_a_driver_in_another_module_edits_what_a_set_up_has_built(run):
 # What the tasks do, and a change of the program that resembles it.
 LOOKALIKES = {
     "another object": ("last.tol = os.sep", "solver.tol = 2"),
-    "an argument": ("if result: result.size = result.size", "solver.size = 2"),
-    "an argument with a variable's name": ("if result: result.tol = os.sep", "tol = 2"),
+    "an argument": ("for result in results: result.size = result.size", "solver.size = 2"),
+    "an argument with a variable's name": (
+        "for result in results: result.tol = os.sep",
+        "tol = 2",
+    ),
     "a new object": ("Solver()", "solver.tol = 2"),
     "an object of another class": ("Fit().fit()", "solver.tol = 2"),
     "an object of the class": ("Solver().tighten()", "Solver.tol = 2"),
@@ -695,7 +719,7 @@ def test_a_setting_travels_although_tasks_do_something_like_it(run, name):
         def count(table, key): table[key] = 1
         def check(table): return True
         def mark(table, key): table[key] = True
-        def work(result=None):
+        def work(*results):
             {work}
         def run(x):
             work()
@@ -754,11 +778,46 @@ def test_a_module_that_goes_by_value_gives_no_warning(run):
     assert not [text for text in texts if "has changed" in text]
 
 
-@pytest.mark.parametrize("later", ["importlib.reload(lab)", "lab.parts = None"])
-def test_an_object_that_was_changed_before_an_import_may_be_gone(run, later):
+def test_a_module_that_was_built_from_dropped_settings_is_warned_of(run):
     lab = "import numpy as np\nparts = {'k': 1, 'grid': np.ones(3)}"
-    script = f"import importlib; lab.parts['k'] = 2; import late; {later}; same(late.run)"
-    assert run(script, lab=lab, late="import lab\ndef run(x): return str(lab.parts)") == []
+    late = "import lab\nk = lab.parts['k']\ndef run(x): return k"
+    script = "lab.parts['k'] = 2; import late; lab.parts = None; each(late.run)"
+    (text,) = set(run(script, lab=lab, late=late))
+    assert "another value of late.k" in text
+    assert "cannot load" not in text
+
+
+def test_a_reload_may_remove_what_was_changed_before_an_import(run):
+    script = """
+        import importlib
+        lab.parts["k"] = 2
+        import late
+        (folder / "lab.py").write_text("size = 1000")
+        del lab.parts
+        importlib.reload(lab)
+        same(late.run)
+    """
+    assert run(script, lab="parts = {}", late="import lab\ndef run(x): return lab.size") == []
+
+
+def test_a_flag_in_a_module_that_was_built_from_settings_gives_no_warning(run):
+    script = "config.n = 2; import lab; lab.run(0); same(lab.run)"
+    assert run(script, config="n = 1", lab=SET_UP + dedent(ONCE["helper"])) == []
+
+
+@pytest.mark.parametrize(
+    ("items", "caller"), [("[1, 2]", "def plot(): draw()"), ("iter([1, 2])", "")]
+)
+def test_a_function_that_cannot_travel_and_is_not_called_allows_a_cache(run, items, caller):
+    script = f"""
+        import parallelz, threading
+        lab.draw = lambda it=threading.Lock(): 2
+        for _ in range(2):
+            count = len(rc.history)
+            [*parallelz.imap(lab.run, {items}, cache=folder / "cache", progress=False)]
+        assert len(rc.history) == count
+    """
+    assert run(script, lab=f"def draw(): pass\ndef run(x): return x\n{caller}") == []
 
 
 DOUBTFUL = {
@@ -840,8 +899,10 @@ def test_a_choice_that_a_set_up_may_hide_is_warned_of(run, name):
 
 def test_a_memo_that_the_program_has_filled_stays_there(run, caplog):
     lab = """
-        memo, k, lock = {}, 1, None
+        memo, k, lock, table = {}, 1, None, {}
+        def load(): global table; table = {1: 2}
         def run(x):
+            if not table: load()
             if x not in memo: memo[x] = k * x
             return memo[x]
     """
@@ -852,6 +913,7 @@ def test_a_memo_that_the_program_has_filled_stays_there(run, caplog):
         assert run(script, lab=lab) == []
     assert [text for text in caplog.messages if text.startswith("lab.")] == [
         "lab.k is sent",
+        "lab.table is not sent, because load sets it there",
         "lab.memo is not sent, because run sets it there",
         "lab.lock is not sent, because it cannot be sent (cannot pickle '_thread.lock' object)",
     ]
@@ -915,6 +977,12 @@ def test_a_key_that_a_direct_call_may_have_added_is_warned_of(run):
     script = "rc[:].apply_sync(lab.merge); lab.options['new'] = 5; same(lab.run)"
     (text,) = set(run(script, lab=CONFIGURED))
     assert "keeps its own value of lab.options" in text
+
+
+def test_a_list_that_a_direct_call_has_filled_stays_without_a_warning(run):
+    lab = "parts = []\ndef add(part): parts.append(part)\ndef run(x): return parts"
+    script = "rc[:].apply_sync(lab.add, 1); lab.add(2); assert each(lab.run) == [[1], [1]]"
+    assert run(script, lab=lab) == []
 
 
 def test_what_an_initializer_and_the_program_have_both_opened_gives_no_warning(run):

@@ -83,7 +83,10 @@ class ModuleChanges:
         return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:
-        """Return the changes that may travel, apart from what imports have registered."""
+        """Return the changes that may travel, apart from what imports have registered.
+
+        Stored keys depend on this choice. A function that an import has replaced counts.
+        """
         with module_data_notice.timed(self._snapshots.values()):
             changes = self._changes
         return [
@@ -181,6 +184,7 @@ class ModuleChanges:
     def _state_at_import(self, name: str, before: list[Change]) -> State:
         # A reload has replaced the objects of the other changes.
         current = [k for k in before if k.node.snapshot is self._snapshots.get(k.module)]
+        # Nor could an engine find ``lab.parts["k"]`` after ``lab.parts = None``.
         alive = [k for k in current if k.value is not Gone and k.node.value is not Gone]
         withheld = self._withheld_among(alive)
         sent = self._sent_among(alive, withheld, f" for the import of {name}")
