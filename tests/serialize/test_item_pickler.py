@@ -226,3 +226,22 @@ def test_stop_iteration_while_unpickling_shifts_no_item(padding: int, place: int
     assert all(each in (None, call[1]) for each, call in zip(loaded, calls, strict=True))
     with pytest.raises((StopIteration, pickle.UnpicklingError)):
         load_items(items)
+
+
+@pytest.mark.parametrize("name", ["float64", "float32", "int64", "int32", "bool_"])
+def test_numbers_of_numpy_keep_type_and_value_without_the_pickler(name):
+    kind, pickler = getattr(np, name), ItemPickler(has_head=True)
+    if "float" in name:
+        edges = [0.1, -0.0, np.nan, -np.inf, np.finfo(kind).max]
+    else:
+        edges = [0, 1] if name == "bool_" else [-1, np.iinfo(kind).min, np.iinfo(kind).max]
+    numbers = [*map(kind, edges)]
+    for value in [*numbers, *numbers, Fraction(1, 3), 2.5, *numbers, *numbers]:
+        item = pickler.dump(value)
+        for loaded in [
+            payload.load(pickler.head + item),
+            *load_items([item] * 2, pickler.head),
+        ]:
+            assert (type(loaded), repr(loaded)) == (type(value), repr(value))
+    pickler._pickler = None
+    assert pickler.dump(numbers[-1]) == item

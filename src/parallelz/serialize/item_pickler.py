@@ -13,6 +13,7 @@ up its classes. The items of a map are alike, so both happen once here:
   and one over numpy's numbers or small arrays a fifth longer.
 * If an ordinary object has simple attributes, its `__dict__` is pickled between fixed bytes.
   Without that, a map over small dataclasses takes a third longer.
+* A result that is one of numpy's numbers is written between fixed bytes, too.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """
@@ -25,6 +26,7 @@ import io
 import mmap
 import pickle
 import re
+import struct
 from collections import ChainMap
 from collections.abc import Callable, Sequence, Set
 from itertools import chain
@@ -77,6 +79,19 @@ _NEW = pickle.BINGET + b"%c" + pickle.EMPTY_TUPLE + pickle.NEWOBJ
 _RESULT_END = pickle.BUILD + pickle.STOP
 _CALL_END = pickle.BUILD + pickle.TUPLE1 + pickle.EMPTY_DICT + pickle.TUPLE3 + pickle.STOP
 _OBJECT_CALL = PLAIN_START + pickle.BININT1 + b"%c" + _NEW + b"%b" + _CALL_END
+# A number of numpy is a call of its class, which is in the memo, with one of Python's numbers.
+_NUMBER_START = PLAIN_START + pickle.BINGET + b"%c%b"
+_NUMBER_END = pickle.TUPLE1 + pickle.REDUCE + pickle.STOP
+_FLOAT = (pickle.BINFLOAT, struct.Struct(">d").pack)
+_INTEGER = (pickle.LONG1 + b"\x08", struct.Struct("<q").pack)
+_BOOLEAN = (pickle.BININT1, struct.Struct("?").pack)
+_NUMBERS: dict[str, tuple[bytes, Callable[[Any], bytes]]] = {
+    "float64": _FLOAT,
+    "float32": _FLOAT,
+    "int64": _INTEGER,
+    "int32": _INTEGER,
+    "bool_": _BOOLEAN,
+}
 
 Pickled = bytes | list[Frame]
 """An item that fits into a message, or the parts of a larger one, which include its head."""
@@ -197,10 +212,14 @@ class ItemPickler:
         self._is_for_small = True
         self._object_type: type | None = None  # of a result that was an ordinary object
         self._object_start = b""
+        self._number_type: type | None = None  # of a result that was one of `_NUMBERS`
+        self._number_start, self._pack_number = _FLOAT
         self.head = b""
 
     def dump(self, item: object) -> Pickled | None:
         """Return an item of a slice, or None if it cannot be one. Arrays are not copied."""
+        if type(item) is self._number_type:
+            return self._number_start + self._pack_number(item) + _NUMBER_END
         if type(item) is self._object_type and (made := self._dump_object(item)):
             return made
         rules, parts, pickler = self._rules, self._parts, self._pickler
@@ -286,6 +305,7 @@ class ItemPickler:
         if len(stream) <= SMALL_BYTES_MAX and (places := self.places_of({type(item)})):
             self._object_type = type(item)
             self._object_start = PLAIN_START + _NEW % places[type(item)]
+        self._prepare_numbers(type(item))
         count, prefix = self._has_head * len(self.classes), self._prefix if is_small else b""
         if (count, prefix) != self._head_of:
             self._head_of = count, prefix
@@ -298,6 +318,16 @@ class ItemPickler:
             is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
             made = [self.head, stream] if is_item else None
         return made
+
+    def _prepare_numbers(self, kind: type) -> None:
+        """Let `dump` write results of this type directly, if it is one of `_NUMBERS`."""
+        if not self._is_for_small:  # the head has no prefix; until then, that only grows
+            self._number_type = None
+        elif self._has_head and self._is_settled and id(kind) in self._memo:
+            for name, (opcode, pack) in _NUMBERS.items():
+                if kind is imported_class("numpy", name):
+                    self._number_start = _NUMBER_START % (self._memo[id(kind)][0], opcode)
+                    self._number_type, self._pack_number = kind, pack
 
     def _take_written(self) -> bytes:
         """Return a pickle that was not written in one part; raise if it is too large."""
@@ -421,9 +451,15 @@ def _reducer_for(kind: type) -> object:
         return _CODE
     if kind is imported_class("numpy", "memmap"):  # the caller decides whether they are copied
         return _refuse
+    if kind is imported_class("numpy", "float32") or kind is imported_class("numpy", "bool_"):
+        return _reduce_as_item
     quick = reducers_of_scalars() | reducers_of_dataframes()
     found = reducers(is_bare=False).get(kind) or quick.get(kind)
     return found or (_reduce_ordinary if _is_ordinary(kind) else None)
+
+
+def _reduce_as_item(number: Array) -> tuple[object, ...]:
+    return type(number), (number.item(),)
 
 
 def _is_ordinary(kind: type) -> bool:

@@ -54,9 +54,11 @@ def with_writable_arrays(obj: object) -> object:
 
 
 def writable_arguments(args: tuple[object, ...]) -> tuple[Any, ...]:
-    """The same for the arguments of a call, and quickly if they are one array."""
+    """The same for the arguments of a call, and quickly if they are one array, or simple."""
     if len(args) == 1 and type(args[0]) is array_type():
         return (_writable_array(args[0]),)
+    if SIMPLE_TYPES.issuperset(map(type, args)):
+        return args
     return cast("tuple[Any, ...]", with_writable_arrays(args))
 
 

@@ -507,3 +507,16 @@ def test_numbers_of_all_sizes_keep_their_values_and_types(stage: Stage) -> None:
     while batch.left_count:
         assert stage.batch_runner.run(batch) is None
     assert repr(stage.plain()) == repr(numbers)
+
+
+def test_the_loop_for_numbers_makes_the_calls_after_each_task(stage):
+    callers = []
+    stage.runner.after_task.append(lambda: callers.append(sys._getframe(1).f_code.co_name))
+    batch = stage.begin(float, 6)
+    batch.items, period_s = RangeCalls(0, 1, 6), 0.0
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, period_s) is None
+        period_s = 60.0
+    assert stage.plain() == [0.0, 1.0, 2.0, 3.0, 4.0, 5.0]
+    assert len(callers) == 6
+    assert callers[-1] == "_run_numbers"

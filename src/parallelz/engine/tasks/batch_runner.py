@@ -324,7 +324,7 @@ class BatchRunner:
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
         first, count = self._first, len(self._expected)
         is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
-        if not is_simple or after_task or (batch.function and batch.function.rows):
+        if not is_simple or (batch.function and batch.function.rows):
             return None
         arguments, is_single = number_arguments(batch.items[first : first + count])  # type: ignore[arg-type]
         began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
@@ -345,12 +345,7 @@ class BatchRunner:
                     if to_interrupt:
                         runner.obey_interrupt(task)
                     value = function(argument) if is_single else function(*argument)
-                    if (
-                        type(value) is not kind
-                        or after_task
-                        or output.is_touched
-                        or runner.is_disturbed
-                    ):
+                    if type(value) is not kind or output.is_touched or runner.is_disturbed:
                         return place, runner.succeed(task, value, started_s)
                     try:
                         if not width:
@@ -364,6 +359,12 @@ class BatchRunner:
                                 column[place] = number
                     except ValueError:  # an integer is too large
                         return place, runner.succeed(task, value, started_s)
+                    if after_task:
+                        for each in after_task:
+                            each()
+                        if output.is_touched or runner.is_disturbed:
+                            runner.running = None
+                            return place, self._concluded(task, value, None, started_s)
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - as in `_run_each`
                     runner.failed_arguments = (argument,) if is_single else argument
