@@ -40,6 +40,18 @@ CELLS = {
     "polars": "polars and scipy",
     "eight workers": "pandas, 8 workers\n(tasks mostly sleep)",
 }
+LOOPS = {
+    "evolution": "an optimiser,\n50 maps",
+    "ensemble": "a sampler,\n101 maps",
+    "bootstrap": "a bootstrap,\n50 maps",
+}
+LOOP_SYSTEMS = {  # with name and colour
+    "map": SYSTEMS["map"],
+    "joblib": SYSTEMS["joblib"],
+    "new Pool": ("multiprocessing, a Pool for each map", SYSTEMS["multiprocessing"][1]),
+    "kept Pool": ("multiprocessing, one Pool", "#cccccc"),
+    "loop": WAYS["loop"],
+}
 
 Bars = dict[str, dict[str, float | str]]
 """By job and system: the seconds, or why there are none."""
@@ -69,12 +81,21 @@ def _repeated_cells() -> Bars:
     }
 
 
+def _maps_in_loops() -> Bars:
+    rows = recorded("loops")
+    return {
+        title: {system: median(rows[job][system], "time_s") for system in LOOP_SYSTEMS}
+        for job, title in LOOPS.items()
+    }
+
+
 def _draw(axes: Axes, title: str, bars: Bars, digits: int) -> None:
-    systems, height = [*next(iter(bars.values()))], 0.2
+    systems = [*next(iter(bars.values()))]
+    height = min(0.2, 0.85 / len(systems))
     for number, system in enumerate(systems):
         cells = [row[system] for row in bars.values()]
         offset = (number - (len(systems) - 1) / 2) * height
-        name, colour = SYSTEMS[system]
+        name, colour = (SYSTEMS | LOOP_SYSTEMS)[system]
         drawn = axes.barh(
             [place + offset for place in range(len(cells))],
             [0 if isinstance(cell, str) else cell for cell in cells],
@@ -104,8 +125,13 @@ def _draw_graph_job(axes: Axes) -> None:
 
 
 def main() -> None:
-    figure = Figure(figsize=(10, 5.6), layout="constrained")
-    panels = figure.subplot_mosaic("AB;AC", width_ratios=(3, 2), height_ratios=(2, 1))
+    has_loops = (RESULTS_DIR / "loops.json").exists()
+    mosaic, heights = ("AB;AC;DD", (2, 1, 2)) if has_loops else ("AB;AC", (2, 1))
+    figure = Figure(figsize=(10, 8.8 if has_loops else 5.6), layout="constrained")
+    panels = figure.subplot_mosaic(mosaic, width_ratios=(3, 2), height_ratios=heights)
+    if has_loops:
+        _draw(panels["D"], "Short maps in a loop", _maps_in_loops(), digits=1)
+        panels["D"].legend(loc="upper right", fontsize=8, frameon=False)
     left, right = panels["A"], panels["B"]
     _draw_graph_job(panels["C"])
     _draw(left, "A whole script, from start to exit", _whole_scripts(), digits=1)

@@ -1,6 +1,7 @@
 """The chart and the tables behind it show what the result files contain."""
 
-from benchmarks import again, chart, whole
+import pytest
+from benchmarks import again, chart, loops, whole
 
 PAGE = (chart.RESULTS_DIR.parent / "README.md").read_text("utf-8")
 
@@ -19,6 +20,14 @@ def test_the_page_has_the_recorded_times_of_whole_scripts():
         assert table in PAGE
 
 
+def test_the_page_has_the_recorded_times_of_maps_in_loops():
+    if not (chart.RESULTS_DIR / "loops.json").exists():
+        pytest.skip("none are recorded")
+    assert loops.render(chart.recorded("loops")) in PAGE
+
+
 def test_the_chart_leaves_out_no_job():
     assert chart.SCRIPTS.keys() == whole.JOBS.keys()
     assert chart.CELLS.keys() == again.JOBS.keys()
+    assert chart.LOOPS.keys() == loops.JOBS.keys()
+    assert chart.LOOP_SYSTEMS.keys() == loops.SYSTEMS.keys()
