@@ -157,6 +157,7 @@ class Engine:
         )
         self._bulk_controller_id = ""
         self.before_first_task: list[Callable[[], object]] = []
+        self.function_names: set[str] = set()  # of all functions that it has received
         # Called when the engine ends.
         self.at_end: list[Callable[[], object]] = [
             shared.close_actors,
@@ -459,6 +460,7 @@ class Engine:
                 case DefineFunction():
                     while self.before_first_task:
                         self.before_first_task.pop()()
+                    self.function_names.add(message.name)
                     self._functions.define(
                         message.digest, message.name, message.data, buffers, message.parts
                     )

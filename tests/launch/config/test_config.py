@@ -335,6 +335,7 @@ def test_each_option_is_explained(command: Command) -> None:
             "keeps_streams",
             "libraries",
             "libraries_wait_s",
+            "has_matplotlib",
             "is_kept",
         } <= set(options_of(struct))
         for field in options_of(struct).values():

@@ -20,6 +20,7 @@ def with_program_libraries(options: EngineOptions, engine_timeout_s: float) -> E
     """Return options that name the `LIBRARIES` of this program, with their subpackages."""
     if options.preload is False or not (libraries := loaded_packages()):
         return options
+    options = replace(options, has_matplotlib="matplotlib" in sys.modules)
     # The other half is for starting the engines without them.
     return replace(options, libraries=libraries, libraries_wait_s=engine_timeout_s / 2)
 

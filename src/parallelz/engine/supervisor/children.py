@@ -29,6 +29,7 @@ from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.options import PASSED_ON, EngineOptions
 from parallelz.engine.preloading.ahead import import_ahead
+from parallelz.engine.preloading.parts import LibraryParts
 from parallelz.engine.runtime import descriptors, hints
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
@@ -39,6 +40,7 @@ from parallelz.ids import SessionId
 from parallelz.options.option import as_arguments, as_flags, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.states import LEAKED
+from parallelz.settings import SLOT_VARIABLE
 from parallelz.sidecars import start as sidecars
 from parallelz.system.backoff import Backoff
 from parallelz.system.files.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
@@ -352,9 +354,12 @@ def run_engine(
         _share_cores, plan, dict(os.environ), has_supervisor=started is not None
     )
     share_cores()
+    parts = _library_parts(plan)
     if plan.options.is_kept and hints.is_replacement:
         hints.is_replacement = False  # no map has seen its predecessor
         import_ahead(plan.options)
+    if parts is not None:
+        parts.import_noted()
     register_with_joblib(backend_of_engines)
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
@@ -362,6 +367,8 @@ def run_engine(
         engine = Engine(
             plan.info, session_id, alive_fd, plan.options, started or CrashLog(), files
         )
+        if parts is not None:
+            engine.at_end.append(partial(parts.note, engine.function_names))
         if not (plan.options.startup_file or plan.options.startup_code):
             # No library has started threads by then, and more engines may have joined.
             engine.before_first_task.append(share_cores)
@@ -375,6 +382,13 @@ def run_engine(
     except Exception:
         logger.exception("! the engine failed")
         raise
+
+
+def _library_parts(plan: Plan) -> LibraryParts | None:
+    """Return None unless the cluster is kept. Each slot has its own file."""
+    if not plan.options.is_kept or (folder := endpoint_for(plan.info).runtime_dir) is None:
+        return None
+    return LibraryParts(plan.options, folder / f"imports-{os.environ.get(SLOT_VARIABLE)}.json")
 
 
 def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) -> None:

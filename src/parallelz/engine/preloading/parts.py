@@ -1,0 +1,80 @@
+"""Lets an idle engine import the parts of libraries that its predecessor needed.
+
+No result may depend on that, so these stay with the tasks:
+
+* Libraries that the program has not imported. A task may first set a variable for them, such as
+  ``MATPLOTLIBRC``. For the others, that would be too late in a plain loop, too.
+* Single modules, which may be switches, as `sklearn.experimental.enable_iterative_imputer` is.
+* pyplot. After its import, ``matplotlib.use("TkAgg")`` fails on a host without a screen.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Set
+from pathlib import Path
+
+import msgspec
+
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.preloading import importing
+from parallelz.engine.preloading.choice import loaded_packages, shared_modules
+from parallelz.system.memory.gc_pause import collection_paused
+
+_OF_MATPLOTLIB = (
+    "matplotlib.figure",
+    *(f"matplotlib.backends.backend_{name}" for name in ("agg", "pdf", "svg")),
+)
+
+
+class _Note(msgspec.Struct, frozen=True):
+    """What an engine leaves for its replacement."""
+
+    modules: frozenset[str] = frozenset()
+    function_names: frozenset[str] = frozenset()  # whose tasks needed them
+
+
+class LibraryParts:
+    """Passes the names of imported parts from each engine to the next, through a file."""
+
+    def __init__(self, options: EngineOptions, file: Path) -> None:
+        self._file = file
+        self._libraries = {name.partition(".")[0] for name in shared_modules(options)[1]}
+        self._has_matplotlib = options.has_matplotlib and bool(self._libraries)
+        self._noted = _Note()
+        self._before_tasks: Set[str] = frozenset()
+
+    def import_noted(self) -> None:
+        """Import what the predecessor has noted. Call this before the engine takes tasks."""
+        with contextlib.suppress(OSError, msgspec.DecodeError):
+            self._noted = msgspec.json.decode(self._file.read_bytes(), type=_Note)
+            self._file.unlink()  # so that an import that crashes is not repeated
+        with collection_paused():
+            for name in sorted(self._noted.modules):
+                with contextlib.suppress(Exception):  # a task that needs it will show the error
+                    importing.import_library(name)
+        self._before_tasks = set(sys.modules)
+
+    def note(self, function_names: Set[str]) -> None:
+        """Write down what the tasks of these functions have needed.
+
+        Parts that were imported ahead count only while the functions stay the same. Otherwise,
+        after one map that draws, each map of a loop would wait for matplotlib.
+        """
+        modules = self._imported_parts() - self._before_tasks
+        if function_names <= self._noted.function_names:
+            modules |= self._noted.modules
+            function_names = self._noted.function_names
+        if modules:
+            note = _Note(frozenset(modules), frozenset(function_names))
+            with contextlib.suppress(OSError):
+                self._file.write_bytes(msgspec.json.encode(note))
+
+    def _imported_parts(self) -> set[str]:
+        parts = {
+            each for each in loaded_packages() if each.partition(".")[0] in self._libraries
+        }
+        if self._has_matplotlib:
+            parts |= sys.modules.keys() & _OF_MATPLOTLIB
+        return parts
