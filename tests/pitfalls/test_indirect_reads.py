@@ -9,6 +9,7 @@ from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.module_changes import ModuleChanges
 from parallelz.options.map_mode import LOOP_MODE
 from parallelz.pitfalls.linter import Linter
+from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.setups.engine_names import EngineNames
 
@@ -73,7 +74,7 @@ def warnings_of(tmp_path, monkeypatch):
 
         def send(f, items):
             linter.check_indirect_reads(f, [items], is_seeded=False, are_forks=are_forks)
-            changes = ModuleChanges(f, [items], linter)
+            changes = ModuleChanges(f, [items], SentCode(), linter)
             Definitions(list, linter=linter).of(f, LOOP_MODE, None if are_forks else changes)
             for item in items:
                 linter.check_calls("f", [(PLAIN, (item,), {})])

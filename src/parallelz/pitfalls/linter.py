@@ -28,7 +28,7 @@ from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.lazy_input.passive import is_passive
-from parallelz.serialize.module_state.reads import values_read_by
+from parallelz.serialize.module_state.reads import ROWS_MAX, some_rows_of, values_read_by
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.payload import Call
 from parallelz.serialize.reducers.table import copied_generators
@@ -49,8 +49,6 @@ CallsCheck = Callable[[Sequence[Call]], Iterator[str]]
 LOOKS_PER_S = 100
 """Further calls within a second do not look at the program's directory and environment."""
 
-ROWS_MAX = 20  # the first items of a map are searched, and as many that are spread over it
-
 
 class Linter:
     """Checks what one client sends, given the names that it has set on engines.
@@ -68,7 +66,7 @@ class Linter:
         self.modules = ModuleVariables(names)
         # Not checked for changed modules, because their maps have brought the changes.
         self._with_changes: LRU[Digest, None] = LRU(DEFINITIONS_MAX)
-        self.names = names
+        self._names = names
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
         self._looks_left, self._renewal_s = 0, 0.0
@@ -190,8 +188,8 @@ class Linter:
             if len(self._parts_set) >= DEFINITIONS_MAX:
                 self._parts_set.clear()
             parts = self._parts_set[definition.digest] = {*findings_of(parts_set_by, function)}
-        if words := self.names.words_of_cells:
-            self.names.words_of_cells = set()
+        if words := self._names.words_of_cells:
+            self._names.words_of_cells = set()
             self._surroundings.note_set(parts_set_with(words))
         _warn(findings_of(self._surroundings.check, definition.name, function, parts))
 
@@ -303,15 +301,6 @@ def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Itera
     del step
     yield items
     _warn(findings_of(read.check))
-
-
-def some_rows_of(
-    columns: Sequence[Sequence[object]], count_max: int = ROWS_MAX
-) -> list[list[object]]:
-    """Return the arguments of the first items of a map, and of some later ones."""
-    numbers = range(min(map(len, columns)))
-    chosen = {*numbers[:count_max], *numbers[:: len(numbers) // count_max + 1]}
-    return [[column[number] for column in columns] for number in sorted(chosen)]
 
 
 def _warn(texts: Iterable[str]) -> None:

@@ -317,15 +317,17 @@ def test_a_context_variable_that_the_program_has_set_is_warned_of(run):
 
 def test_modules_that_are_older_than_parallelz(tmp_path):
     (tmp_path / "old.py").write_text(
-        "import time, zmq\n"
+        "import time, types, zmq\nsolver = types.SimpleNamespace()\n"
         "a = 1\nb = 1\nstart, library = time.time(), zmq.ZMQError(msg=str(time.time()))\n"
     )
     (tmp_path / "driver.py").write_text(
         "import os, old, parallelz\nc, pid = 1, os.getpid()\n"
-        "def run(_): old.start, old.library; return old.a, old.b, c, pid == os.getpid()"
+        "def run(_): old.start, old.library, old.solver;"
+        " return old.a, old.b, c, pid == os.getpid()"
     )
     (tmp_path / "job.py").write_text(
-        "import old; old.a = 2\nimport driver, parallelz\nold.b = driver.c = 3\n"
+        "import old; old.a = old.solver.tol = 2\nimport driver, parallelz\n"
+        "old.b = driver.c = old.solver.steps = 3\n"
         "with parallelz.Cluster(n=1) as rc, parallelz.using(rc):\n"
         "    print(*parallelz.imap(driver.run, [0])); rc[0].apply_sync(driver.run, 0)"
     )
@@ -339,7 +341,7 @@ def test_modules_that_are_older_than_parallelz(tmp_path):
         check=True,
     )
     assert done.stdout.strip() == "(1, 3, 3, True)"
-    assert "another value of old.a than" in done.stderr
+    assert "another value of old.a, old.solver than" in done.stderr
     assert "old.a is as the import sets it" in done.stderr
 
 

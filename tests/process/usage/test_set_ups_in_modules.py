@@ -653,7 +653,7 @@ PROGRAMS = {
     ),
     "a setting that tasks could set is assigned by a computed name": (
         """
-        steps = 10
+        steps = 0
         def configure(new):
             global steps
             steps = max(new, 1)

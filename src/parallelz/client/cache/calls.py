@@ -44,7 +44,6 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
-from parallelz.pitfalls.linter import some_rows_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.fingerprints.agreement import report_in
@@ -67,6 +66,7 @@ from parallelz.serialize.fingerprints.surplus import (
 from parallelz.serialize.functions.definitions import observed
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
+from parallelz.serialize.module_state.reads import some_rows_of
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.references import Reference
 from parallelz.serialize.setups.engine_names import EngineNames

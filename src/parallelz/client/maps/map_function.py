@@ -66,16 +66,17 @@ class MapFunction:
         if not (self.mode.module_changes and user_modules.current().sources):
             return None
         function, sequences, linter = self._function, self.sequences, self.connection.linter
+        direct_code = self.connection.engine_names.direct_code
         if not self.mode.engine_state:
             from parallelz.client.wire.outgoing import module_changes  # slow to import
 
-            return module_changes.ModuleChanges(function, sequences, linter)
+            return module_changes.ModuleChanges(function, sequences, direct_code, linter)
         definitions = self.connection.definitions
         if definitions.heritage is not None or not callable(function):
             return None  # the forks of a pool keep the modules as they were at its start
         from parallelz.client.wire.outgoing.view_changes import ViewChanges
 
-        changes = ViewChanges(function, sequences, linter, self.mode)
+        changes = ViewChanges(function, sequences, direct_code, linter, self.mode)
         # Even an empty patch tells engines that their memos stem from other settings.
         return changes if changes.has_any() or definitions.has_patched else None
 

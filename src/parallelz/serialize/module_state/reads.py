@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from types import FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import NamedTuple
 
@@ -16,6 +16,7 @@ from parallelz.serialize.inspection import globals_of, is_importable
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.table import MAIN_MODULES
 
+ROWS_MAX = 20  # the first items of a map are searched, and as many that are spread over it
 _KEYS_MAX = 100  # a dict with more holds data, not settings
 
 
@@ -58,6 +59,15 @@ def values_read_by(function: object) -> Iterator[ModuleValue]:
                 if is_code and is_own(each.value.__module__):
                     waiting.append((each.value, each.readers))
                 yield each
+
+
+def some_rows_of(
+    columns: Sequence[Sequence[object]], count_max: int = ROWS_MAX
+) -> list[list[object]]:
+    """Return the arguments of the first items of a map, and of some later ones."""
+    numbers = range(min(map(len, columns)))
+    chosen = {*numbers[:count_max], *numbers[:: len(numbers) // count_max + 1]}
+    return [[column[number] for column in columns] for number in sorted(chosen)]
 
 
 def has_variables(kind: type) -> bool:

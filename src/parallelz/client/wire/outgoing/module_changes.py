@@ -17,7 +17,7 @@ from types import FunctionType, MethodType
 
 from parallelz.client.wire.outgoing.module_data_notice import module_data_notice
 from parallelz.ids import Digest
-from parallelz.pitfalls.linter import Linter, some_rows_of
+from parallelz.pitfalls.linter import Linter
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.bytecode import facts_of
@@ -32,7 +32,8 @@ from parallelz.serialize.module_state.packing import Packer, Ranks
 from parallelz.serialize.module_state.patch import INCOMPLETE, Patch, Rank, State
 from parallelz.serialize.module_state.program_code import ProgramCode
 from parallelz.serialize.module_state.reached import Reached
-from parallelz.serialize.module_state.sent_code import EngineWrites
+from parallelz.serialize.module_state.reads import some_rows_of
+from parallelz.serialize.module_state.sent_code import EngineWrites, SentCode
 from parallelz.serialize.module_state.withholding import Withheld, withheld_among
 from parallelz.serialize.modules import user_modules
 from parallelz.system.imports import snapshots
@@ -48,17 +49,19 @@ logger = logging.getLogger(__name__)
 class ModuleChanges:
     """The changes to the user's modules, as they concern one map.
 
-    It compares nothing until it is asked, because forks need no patch.
+    It compares nothing until it is asked, because forks need no patch. The linter only
+    passes on warnings about later items.
     """
 
     def __init__(
         self,
         function: Callable[..., object],
         sequences: Sequence[Iterable[object]],
+        direct_code: SentCode,
         linter: Linter,
     ) -> None:
         self._function, self._sequences, self._linter = function, sequences, linter
-        self._on_engines = EngineWrites(linter.names.direct_code)
+        self._on_engines = EngineWrites(direct_code)
         sources = user_modules.current().sources
         current = snapshots.current()
         # A package that is too large to ship has snapshots, too.

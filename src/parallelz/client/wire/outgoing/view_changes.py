@@ -17,6 +17,7 @@ from parallelz.pitfalls.linter import Linter
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.module_state.assignments import reads_variable
 from parallelz.serialize.module_state.packing import Ranks
+from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.module_state.withholding import Withheld
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.system.imports import snapshots
@@ -41,10 +42,11 @@ class ViewChanges(ModuleChanges):
         self,
         function: Callable[..., object],
         sequences: Sequence[Iterable[object]],
+        direct_code: SentCode,
         linter: Linter,
         mode: MapMode,
     ) -> None:
-        super().__init__(function, sequences, linter)
+        super().__init__(function, sequences, direct_code, linter)
         self._patch = self._patch._replace(keeps_engine_state=True)
         self._is_quick = not mode.large_changes
         self._room_bytes = PAYLOAD_BYTES_MAX - SPARE_BYTES
