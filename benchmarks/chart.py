@@ -131,6 +131,7 @@ def main() -> None:
     panels = figure.subplot_mosaic(mosaic, width_ratios=(3, 2), height_ratios=heights)
     if has_loops:
         _draw(panels["D"], "Short maps in a loop", _maps_in_loops(), digits=1)
+        panels["D"].margins(x=0.6)  # room for the legend
         panels["D"].legend(loc="upper right", fontsize=8, frameon=False)
     left, right = panels["A"], panels["B"]
     _draw_graph_job(panels["C"])
