@@ -51,9 +51,9 @@ def _run_on(place: AbstractContextManager[Workers], call: MapCall, results: MapR
             results.stop_early(error, end)
             raise
     if call.return_exceptions:  # a worker that has died cannot describe its item
-        for error in of_classes(results.values, lambda kind: issubclass(kind, EngineError)):
+        for crash in of_classes(results.values, lambda kind: issubclass(kind, EngineError)):
             add_item_note(
-                cast("EngineError", error), cast("list[list[object]]", call.sequences)
+                cast("EngineError", crash), cast("list[list[object]]", call.sequences)
             )
     results.streams = workers.view._streams
     if workers.view.cache:

@@ -20,6 +20,7 @@ from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pool.inheritance import brings_members, keep_connections_if_safe
 from parallelz.pool.start_methods import is_kernel_or_engine, wants_forks
 from parallelz.serialize.by_value.inherited import Heritage, scan_program
+from parallelz.system.machine.cores import usable_core_count
 from parallelz.system.output import streams
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.processes.forks import (
@@ -182,7 +183,8 @@ class Forks:
         from parallelz.engine.isolation import inheriting
 
         os.environ.update(variables)
-        inheriting.begin_supervisor(self.heritage, self.resources, self._thread_count, n)
+        share = max(usable_core_count() // n, 1)
+        inheriting.begin_supervisor(self.heritage, self.resources, self._thread_count, share)
         with open(log, "w", encoding="utf-8", closefd=False) as events:
             return process.main(arguments, events)
 

@@ -211,7 +211,12 @@ def test_results_have_the_programs_own_local_classes():
     class Fit:
         pass
 
-    assert type(parallelz.map(lambda _: Fit(), [0], **QUIET)[0]) is Fit
+    class Hidden(Exception):
+        pass
+
+    models = {"a": [Hidden]}  # no code names this class
+    fit, hidden = parallelz.map(lambda _: (Fit(), models["a"][0]()), [0], **QUIET)[0]
+    assert (type(fit), type(hidden)) == (Fit, Hidden)
 
 
 @pytest.mark.usefixtures("back_end")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.reducers.shared import warners
-from parallelz.system.machine.cores import limit_loaded_libraries, usable_core_count
+from parallelz.system.machine.cores import limit_loaded_libraries
 from parallelz.system.processes.forks import debugger_descriptors, open_descriptors
 from parallelz.system.python import internals
 from parallelz.system.unsharing.exit_handlers import run_exit_handlers
@@ -45,14 +45,14 @@ def begin_supervisor(
     heritage: inherited.Heritage,
     resources: ProgramResources | None,
     thread_count: int,
-    engine_count: int,
+    core_share: int,
 ) -> None:
-    """Prepare a fork of the program for starting engines.
+    """Prepare a fork of the program for starting engines, or for being the only one.
 
     Parameters
     ----------
     thread_count
-        For the numerical libraries of each engine. 0: its share of the cores.
+        For the numerical libraries of each engine. 0: its `core_share`.
     """
     global program
     import multiprocessing.util  # slow, and other engines need none of it
@@ -68,7 +68,7 @@ def begin_supervisor(
     heritage.take_over()
     multiprocessing.set_start_method("fork", force=True)  # libraries ask what workers have
     importable.inherit(heritage.modules.sources, heritage.modules.all_settings)
-    limit_loaded_libraries(thread_count, max(usable_core_count() // engine_count, 1))
+    limit_loaded_libraries(thread_count, core_share)
 
 
 def _has_own_streams() -> bool:

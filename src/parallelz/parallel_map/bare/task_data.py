@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from itertools import islice
 from types import FunctionType
 from typing import Any
@@ -17,7 +17,7 @@ from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.map_call import MapCall
-from parallelz.pitfalls.linter import Linter
+from parallelz.pitfalls.linter import ROWS_MAX, Linter
 from parallelz.pool.inheritance import brings_members
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, for_many_readers
 from parallelz.serialize import payload
@@ -30,7 +30,7 @@ from parallelz.serialize.by_value.captured import (
 from parallelz.serialize.by_value.contents import CODE, Contents
 from parallelz.serialize.by_value.inherited import Comparison, Heritage, comparing
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
-from parallelz.serialize.by_value.walk import attributes_of_class, walk
+from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.functions.cache import DefinitionCache, name_of
 from parallelz.serialize.functions.definitions import (
     FRAMES,
@@ -42,19 +42,21 @@ from parallelz.serialize.functions.definitions import (
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.map_data.copying import Row
 from parallelz.serialize.map_data.rows import Rows, RowSource
-from parallelz.serialize.map_data.shared_values import SharedPickles, with_placeholders
+from parallelz.serialize.map_data.shared_values import (
+    SharedPickles,
+    objects_in,
+    with_placeholders,
+)
 from parallelz.serialize.map_data.sharing import (
-    SAMPLE_STEP_MIN,
     Sharing,
     has_stand_ins,
     objects_of,
 )
-from parallelz.serialize.modules import user_modules
 from parallelz.serialize.mutable_members import overlap
-from parallelz.serialize.payload import PLAIN, Payload
+from parallelz.serialize.payload import PLAIN, Call, Payload
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.mapped_arrays import by_file
-from parallelz.serialize.reducers.table import MAIN_MODULES, copied_generators
+from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.system.memory.gc_pause import collection_paused
 
@@ -97,8 +99,12 @@ class TaskData:
         self._is_copied = is_copied = (
             call.copy and type(call.f) is not FunctionType and _carries_data(call.f)
         )
-        others = [*_own_code(), *(_code_and_handles_in(call.f) if is_copied else ())]
-        self.heritage = Heritage([call.f, *self.columns], others, mode=mode, may_overlap=False)
+        kinds = {*map(type, objects_in(self.columns))}
+        others = [*walk((call.f, *kinds), lambda data: [type(data)])]
+        others += _code_and_handles_in(call.f) if is_copied else ()
+        self.heritage = Heritage(
+            [call.f, *self.columns], others, mode=mode, may_overlap=False, is_partial=True
+        )
         with (
             collection_paused(),
             comparing(Comparison(self.heritage)),
@@ -134,7 +140,10 @@ class TaskData:
             code = tuple(each for each in found if issubclass(type(each), CODE))
             if overlap(survey.members(), members_of(code)):
                 raise NeedsCluster("its function carries data that it also reads as a global")
-        self._definition = _held_once(self._checked_definition())
+        try:
+            self._definition = _held_once(self._checked_definition())
+        except SerializationError:  # a client says which part is at fault
+            raise NeedsCluster("its function cannot be pickled") from None
 
     def _checked_definition(self) -> Definition:
         function, linter = self._function, self._linter
@@ -161,10 +170,12 @@ class TaskData:
         name = name_of(function)
         if self._shared_values:
             linter.check_unsent(name, [(PLAIN, (*self._shared_values,), {})], 2, function)
-        rows = islice(
-            zip(*columns, strict=True), None if self._has_generators else SAMPLE_STEP_MIN
-        )
-        linter.check_unsent(name, [(PLAIN, row, {}) for row in rows], 1, function)
+        if self._has_generators:
+            calls: list[Call] = [(PLAIN, row, {}) for row in zip(*columns, strict=True)]
+            linter.check_unsent(name, calls, 1, function)
+        else:  # some checks have waited for the first rows of an array
+            rows = islice(zip(*columns, strict=True), ROWS_MAX)
+            linter.check_calls(name, [(PLAIN, row, {}) for row in rows])
 
     # -- in a worker -----------------------------------------------------------------------
 
@@ -250,27 +261,6 @@ def _needs_copies(column: Any) -> bool:  # noqa: ANN401 - a list, tuple, range o
     if hasattr(column, "dtype") and (column.ndim > 1 or column.dtype.fields):
         return True  # its items are views of it
     return brings_members(column)
-
-
-def _own_code() -> Iterator[object]:
-    """Yield the user's classes and their methods, without a search of all objects."""
-    waiting: list[type] = [object]
-    seen: set[int] = set()
-    own_modules = {*MAIN_MODULES, *user_modules.current().sources}
-    while waiting:
-        subclasses: list[type] = type.__subclasses__(waiting.pop())
-        for kind in subclasses:
-            if id(kind) not in seen:
-                seen.add(id(kind))
-                waiting.append(kind)
-                if (
-                    type(module := vars(kind).get("__module__", "")) is str
-                    and module in own_modules
-                ):
-                    yield kind
-                    yield from (
-                        k for k in attributes_of_class(kind).values() if type(k) is FunctionType
-                    )
 
 
 def _code_and_handles_in(function: object) -> list[object]:

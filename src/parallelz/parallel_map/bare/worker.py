@@ -70,8 +70,8 @@ class Job(NamedTuple):
 
     Attributes
     ----------
-    worker_count, chunksize
-        As chosen for the map.
+    core_share
+        How many cores each worker may use.
     program_seeds
         The modules whose generators the program has seeded.
     variables
@@ -84,6 +84,7 @@ class Job(NamedTuple):
 
     call: MapCall
     worker_count: int
+    core_share: int
     chunksize: int
     data: TaskData
     resources: ProgramResources
@@ -151,7 +152,7 @@ class Worker:
         offer_to_oom_killer()
         self._marks = TaskMarks(own.stdout, own.stderr)
         stack_dumps.serve(job.stack_file)
-        inheriting.begin_supervisor(job.data.heritage, job.resources, 0, job.worker_count)
+        inheriting.begin_supervisor(job.data.heritage, job.resources, 0, job.core_share)
         os.environ.update(job.variables | variables)
         draw_other_numbers()
         warners[:] = [self._warn]

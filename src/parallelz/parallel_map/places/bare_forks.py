@@ -47,6 +47,7 @@ from parallelz.system.processes.forks import (
 from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.unsharing import resources
 from parallelz.system.unsharing.connections import SHARED_WARNING
+from parallelz.system.unsharing.descriptors import may_have_owner
 from parallelz.transport import task_cluster
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
@@ -124,6 +125,7 @@ def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, s
     job = Job(
         call,
         worker_count,
+        share,
         chunksize,
         data,
         opened,
@@ -145,7 +147,7 @@ def _objects_of_resources(descriptors: set[int], heritage: Heritage) -> list[obj
     second thread, it could only find queues and databases in memory, which get a warning if
     tasks fill them. For those, the program's variables are enough.
     """
-    if descriptors <= {0, 1, 2} and threading.active_count() == 1:
+    if not any(map(may_have_owner, descriptors)) and threading.active_count() == 1:
         objects = heritage.objects()
     else:
         gc.unfreeze()  # or the search would miss files; the forks freeze everything again

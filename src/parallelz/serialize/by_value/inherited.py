@@ -121,6 +121,8 @@ class Heritage:
     may_overlap
         Whether what is pickled may contain members of the inherited values. If not, these
         values are not even read. Only for one call can this be known.
+    is_partial
+        Whether `others` has only the code and handles that the program itself will pickle.
 
     Attributes
     ----------
@@ -141,7 +143,9 @@ class Heritage:
         *,
         mode: MapMode = DEFAULT_MODE,
         may_overlap: bool = True,
+        is_partial: bool = False,
     ) -> None:
+        self.is_partial = is_partial
         self.mode, self.may_overlap = mode, may_overlap
         self.token = secrets.token_hex(8)
         self.names = script_globals()
@@ -232,6 +236,27 @@ class Heritage:
         """Return whether forks have this very object."""
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
+
+    def is_inherited_class(self, obj: object) -> bool:
+        """In a fork: return whether the program has this class of the user, listed or not.
+
+        Listing all classes takes longer than a short map. So the program looks for one only
+        when a result needs it, such as an object of a class that a function has defined.
+        """
+        if not (self.is_fork and issubclass(type(obj), type) and is_code_by_value(obj)):
+            return False
+        # The collector lists only what is not frozen, and so is younger than the fork.
+        return self.is_own(obj) and (self.has(obj) or id(obj) not in map(id, gc.get_objects()))
+
+    def _list_classes(self) -> None:
+        waiting: list[type] = [object]
+        seen: set[int] = set()
+        while waiting:
+            subclasses: list[type] = type.__subclasses__(waiting.pop())
+            new = [each for each in subclasses if id(each) not in seen]
+            seen.update(map(id, new))
+            waiting += new
+            self._objects |= {id(each): _holder(each) for each in new if self.is_own(each)}
 
     def is_reseeded(self, obj: object) -> bool:
         """Return whether this is a random generator that its library seeds in each fork.
@@ -375,6 +400,8 @@ class Comparison:
 
     def reference(self, obj: object) -> Inherited | None:
         """Return a reference to an object, or None if it is new or must be sent again."""
+        if self.heritage.is_partial and self.heritage.is_inherited_class(obj):
+            return Inherited(self.heritage, obj)
         if not self.heritage.has(obj):
             return None
         if id(obj) not in self._known:
@@ -537,6 +564,8 @@ def _assign(obj: object, changed: dict[str, tuple[object, ...]]) -> None:
 
 def _find(token: str, key: int, name: str = "") -> object:
     heritage = _heritages.get(token)
+    if heritage is not None and heritage.is_partial and key not in heritage._objects:
+        heritage._list_classes()
     found = heritage._objects.get(key) if heritage else None
     obj = found() if found else None
     if obj is None:

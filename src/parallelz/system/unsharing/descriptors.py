@@ -112,6 +112,17 @@ def describe(fds: Iterable[int]) -> dict[int, OpenDescriptor]:
     return found
 
 
+def may_have_owner(fd: int) -> bool:
+    """Return False for the standard streams, and for pipes from a shell or an editor.
+
+    Python opens no descriptor that programs would inherit, but HDF5 does that with its files.
+    """
+    try:
+        return fd > 2 and (not os.get_inheritable(fd) or stat.S_ISREG(os.fstat(fd).st_mode))
+    except OSError:  # another thread has closed it
+        return False
+
+
 def write_whole(file: OpenDescriptor, data: bytes) -> None:
     """Write all the data, without that of another worker in between."""
     if sys.platform != "win32":
