@@ -48,6 +48,7 @@ from parallelz.serialize.map_data.shared_values import (
     with_placeholders,
 )
 from parallelz.serialize.map_data.sharing import (
+    SAMPLE_STEP_MIN,
     Sharing,
     has_stand_ins,
     objects_of,
@@ -162,20 +163,20 @@ class TaskData:
         function, columns, linter = self._function, self.columns, self._linter
         linter.check_indirect_reads(function, columns, is_seeded=is_seeded, are_forks=True)
         linter.check_map(function, columns, is_seeded=is_seeded, are_forks=True)
-        if (
-            self._definition is None
-        ):  # the forks have the function, even if it cannot be pickled
+        if self._definition is None:
+            # The forks have the function, even if it cannot be pickled.
             with comparing(Comparison(self.heritage)), contextlib.suppress(SerializationError):
                 self._checked_definition()
         name = name_of(function)
         if self._shared_values:
             linter.check_unsent(name, [(PLAIN, (*self._shared_values,), {})], 2, function)
+        rows = zip(*columns, strict=True)
         if self._has_generators:
-            calls: list[Call] = [(PLAIN, row, {}) for row in zip(*columns, strict=True)]
-            linter.check_unsent(name, calls, 1, function)
-        else:  # some checks have waited for the first rows of an array
-            rows = islice(zip(*columns, strict=True), ROWS_MAX)
-            linter.check_calls(name, [(PLAIN, row, {}) for row in rows])
+            linter.check_unsent(name, _calls_of(rows), 1, function)
+        elif self._call.copy:  # some checks have waited for the first rows of an array
+            linter.check_calls(name, _calls_of(islice(rows, ROWS_MAX)))
+        else:  # nothing was pickled, so nobody has looked for generators yet
+            linter.check_unsent(name, _calls_of(islice(rows, SAMPLE_STEP_MIN)), 1, function)
 
     # -- in a worker -----------------------------------------------------------------------
 
@@ -243,6 +244,10 @@ class _RowPlan(Sharing):
     @property
     def _copies_small_arrays(self) -> bool:
         return True
+
+
+def _calls_of(rows: Iterable[Row]) -> list[Call]:
+    return [(PLAIN, row, {}) for row in rows]
 
 
 def _carries_data(function: object) -> bool:
