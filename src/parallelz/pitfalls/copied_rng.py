@@ -25,7 +25,7 @@ from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_part
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.module_state.reads import (
     ModuleValue,
-    attributes_of,
+    named_parts_of,
     values_of,
     values_read_by,
 )
@@ -146,7 +146,7 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
             sampler = value
         if len(attributes) >= _DEPTH_MAX and sampler is None:
             continue
-        for attribute, inner in attributes_of(value).items():
+        for attribute, inner in named_parts_of(value).items():
             if id(inner) in seen or len(seen) >= _OBJECTS_MAX:
                 continue
             seen.add(id(inner))
@@ -175,7 +175,7 @@ def _is_reached(path: _Path, function: object) -> bool:
     words = _words_used(function, path.holders)
     first = path.holders[0]
     members = {name for kind in type(first).__mro__[:-1] for name in vars(kind)}
-    is_only_passed_on = words.isdisjoint(members | attributes_of(first).keys())
+    is_only_passed_on = words.isdisjoint(members | named_parts_of(first).keys())
     if is_only_passed_on or (is_all_own and words & _ANY_ATTRIBUTE):
         return is_sampler or is_all_own
     return all(

@@ -184,9 +184,9 @@ class Snapshot:
         elif issubclass(kind, type) and is_sent_by_value(found):
             # Its metaclass is not watched, nor what a reducer for that reads.
             self.is_complete &= not (is_sent_by_value(kind) or kind in reducers(is_bare=False))
-            self._add_parts(_attributes_of, found)
+            self._add_parts(_class_parts, found)
             if issubclass(kind, enum.EnumMeta):
-                self._add_parts(_attributes_of_members, found)
+                self._add_parts(_member_parts, found)
             if issubclass(kind, abc.ABCMeta):
                 self._abc_token = abc.get_cache_token()
 
@@ -263,14 +263,14 @@ def _code_and_parts(function: FunctionType) -> list[object]:
     return [function.__code__, *own_parts(function), *evaluated(function).values()]
 
 
-def _attributes_of(owner: type) -> list[object]:
+def _class_parts(owner: type) -> list[object]:
     """Return the names and values of a class's own attributes, its bases and annotations."""
     annotations, attributes = evaluated(owner).values(), vars(owner).copy()
     attributes.pop("__slotnames__", None)  # which pickle notes there
     return [*attributes, *attributes.values(), owner.__bases__, *annotations]
 
 
-def _attributes_of_members(kind: Any) -> list[object]:  # noqa: ANN401 - an enumeration
+def _member_parts(kind: Any) -> list[object]:  # noqa: ANN401 - an enumeration
     return [each for member in kind.__members__.values() for each in vars(member).values()]
 
 

@@ -29,7 +29,7 @@ from parallelz.serialize.reducers.annotations import (
     is_annotate,
     types_named_by,
 )
-from parallelz.serialize.reducers.decorated import CACHED, attributes_of
+from parallelz.serialize.reducers.decorated import CACHED, sent_attributes_of
 from parallelz.serialize.reducers.table import by_name
 
 ATOMS = frozenset([int, float, complex, bool, str, bytes, type(None), type(...), Upload])
@@ -42,7 +42,7 @@ PARTS_OF: dict[type, Callable[[Any], Iterable[object]]] = {
     classmethod: lambda method: [method.__func__],
     property: lambda attribute: [attribute.fget, attribute.fset, attribute.fdel],
     cached_property: lambda attribute: [attribute.func, attribute.attrname],
-    CACHED: lambda cached: [cached.__wrapped__, *_flat(attributes_of(cached))],
+    CACHED: lambda cached: [cached.__wrapped__, *_flat(sent_attributes_of(cached))],
     partial: lambda made: [made.func, *made.args, *_flat(made.keywords), *_flat(vars(made))],
     MethodType: lambda method: [] if by_name(method) else [method.__self__, method.__func__],
     # Of a list, for example; that of a function is its module.

@@ -14,7 +14,7 @@ from types import CellType, FunctionType, ModuleType
 from typing import Any
 
 from parallelz.serialize.bytecode import GLOBAL, facts_of
-from parallelz.serialize.module_state.reads import attributes_of, values_of
+from parallelz.serialize.module_state.reads import named_parts_of, values_of
 from parallelz.system.imports import places
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
 from parallelz.system.imports.snapshots import Change
@@ -124,7 +124,7 @@ class Code:
 
         After ``lab.library = Library()``, a copy with ``is_ready`` would never call `start`.
         """
-        for name, value in attributes_of(obj).items():
+        for name, value in named_parts_of(obj).items():
             if value is not True:
                 continue
             for function in self.by_word.get(name, ()):
@@ -175,7 +175,7 @@ def _may_be_holder(owner: str, function: FunctionType, change: Change) -> bool:
     """Return whether `owner` in ``owner.name = ...`` may be the object that has changed."""
     holder = change.node.value
     if owner == GLOBAL:  # two modules may each have a ``verbose``
-        return function.__globals__ is places.attributes_of(holder)
+        return function.__globals__ is places.instance_dict_of(holder)
     if owner == "self":
         return _changes_existing(function, holder)
     variables = _variables_of(function)
@@ -236,7 +236,7 @@ def _may_set_flag(function: FunctionType, key: object) -> bool:
 def _has_holder(function: FunctionType, change: Change) -> bool:
     """Return whether a function can get at the object whose attribute has changed."""
     holder = change.node.value
-    if function.__globals__ is places.attributes_of(holder):  # ``globals().update(values)``
+    if function.__globals__ is places.instance_dict_of(holder):  # ``globals().update(values)``
         return True
     if _is_method(function, holder):  # ``setattr(self, name, value)``
         return True

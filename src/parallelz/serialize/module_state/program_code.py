@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.module_state.assignments import Code
-from parallelz.serialize.module_state.reads import attributes_of
+from parallelz.serialize.module_state.reads import named_parts_of
 from parallelz.serialize.modules.script import script_texts
 from parallelz.system.imports.snapshots import Change, Snapshot
 
@@ -31,7 +31,7 @@ class ProgramCode:
         """Return whether it assigns or fills a variable, or an attribute of the value there."""
         names = {change.names[-1]}
         if type(change.value) is not dict:
-            names.update(attributes_of(change.value))  # ``get_model().threshold = 2``
+            names.update(named_parts_of(change.value))  # ``get_model().threshold = 2``
         if not names.isdisjoint(self._assigned_by_script):
             return True
         for function in self._functions:

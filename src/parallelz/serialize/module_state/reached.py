@@ -23,9 +23,9 @@ from parallelz.serialize.by_value.walk import (
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.module_state.reads import (
     ModuleValue,
-    attributes_of,
     has_variables,
     named_in,
+    named_parts_of,
     values_of,
 )
 from parallelz.serialize.modules.user_modules import is_own
@@ -91,7 +91,7 @@ class Reached:
             self._is_called.setdefault(kind, False)
             self._left_count -= 1
             if self._left_count >= 0:
-                self.namespaces.append(attributes := attributes_of(value))
+                self.namespaces.append(attributes := named_parts_of(value))
                 return [*attributes.values(), *items_of(value)]
         return ()
 

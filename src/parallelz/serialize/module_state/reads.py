@@ -122,7 +122,7 @@ def values_of(function: FunctionType) -> dict[str, object]:
     return values
 
 
-def attributes_of(value: object) -> dict[str, object]:
+def named_parts_of(value: object) -> dict[str, object]:
     """Return an object's attributes, or a dict's named items, without running its code."""
     if type(value) is dict:
         items = list(value.items()) if len(value) <= _KEYS_MAX else ()

@@ -38,19 +38,19 @@ def reduce_cached(cached: Any, inside: Reduced | None) -> Reduced:  # noqa: ANN4
     """
     parameters = cached.cache_parameters()
     if inside is None:
-        return (_cache, (cached.__wrapped__, parameters), attributes_of(cached))
+        return (_cache, (cached.__wrapped__, parameters), sent_attributes_of(cached))
     make, made_of, state, _, _, set_state = inside
     return (
         _make_cached,
         (parameters, make, made_of),
-        (set_state, state, attributes_of(cached)),
+        (set_state, state, sent_attributes_of(cached)),
         None,
         None,
         _set_cached,
     )
 
 
-def attributes_of(function: Callable[..., object]) -> dict[str, object]:
+def sent_attributes_of(function: Callable[..., object]) -> dict[str, object]:
     """Return the attributes with which a decorated function is sent."""
     return {name: each for name, each in vars(function).items() if name not in _MADE_ANEW}
 
@@ -91,7 +91,7 @@ def is_dispatcher(function: FunctionType) -> bool:
 
 def reduce_dispatcher(dispatcher: Any) -> Reduced:  # noqa: ANN401 - see `is_dispatcher`
     """Return how to create a function of `functools.singledispatch`."""
-    state = (dict(dispatcher.registry), attributes_of(dispatcher))
+    state = (dict(dispatcher.registry), sent_attributes_of(dispatcher))
     return (_make_dispatcher, (dispatcher.__name__,), state, None, None, _set_dispatcher)
 
 

@@ -33,7 +33,7 @@ class Baseline:
             self._objects.append(value)
             if issubclass(type(value), dict):  # the collector skips keys that are strings
                 self._tables.append(places.base_of(value).keys(value))
-            attributes = places.attributes_of(value)
+            attributes = places.instance_dict_of(value)
             if attributes is not value and (attributes or type(value).__dictoffset__):
                 self._tables += attributes, attributes.values()
         self._lengths = [*map(len, self._tables)]

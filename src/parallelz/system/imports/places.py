@@ -63,7 +63,7 @@ def is_plain(kind: type, own_modules: Container[str]) -> bool:
     )
 
 
-def attributes_of(holder: Any) -> Any:  # noqa: ANN401 - any object
+def instance_dict_of(holder: Any) -> Any:  # noqa: ANN401 - any object
     """Return the ``__dict__`` of an object, or an empty dict."""
     kind = type(holder)
     if issubclass(kind, (type, local)):
@@ -77,7 +77,7 @@ def tables_of(holder: Any) -> Tables:  # noqa: ANN401 - any object
     if issubclass(kind, type):
         return {ATTRIBUTE: vars(holder).copy()}
     tables: Tables = {}
-    if (attributes := attributes_of(holder)) is not holder:
+    if (attributes := instance_dict_of(holder)) is not holder:
         tables[ATTRIBUTE] = dict(attributes)
     if names := _FIELDS.get(kind) or _slot_names(kind):
         tables[FIELD] = {name: _field(holder, name) for name in names}
@@ -97,7 +97,7 @@ def read(holder: Any, place: Place) -> Any:  # noqa: ANN401 - any object
         return _field(holder, key)
     if kind == ITEM:
         return dict.get(holder, key, Absent)
-    return attributes_of(holder).get(key, Absent)
+    return instance_dict_of(holder).get(key, Absent)
 
 
 def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any object
@@ -112,7 +112,7 @@ def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any 
         elif read(holder, place) is not Absent:
             base.__delattr__(holder, key)
     else:
-        table = holder if kind == ITEM else attributes_of(holder)
+        table = holder if kind == ITEM else instance_dict_of(holder)
         if value is not Absent:
             base_of(table).__setitem__(table, key, value)
         elif dict.__contains__(table, key):

@@ -408,7 +408,7 @@ def node_of(value: object) -> Node | None:
 
 def snapshot_of(name: str) -> Snapshot | None:
     """Return the snapshot of an imported module."""
-    spec = places.attributes_of(sys.modules.get(name)).get("__spec__")
+    spec = places.instance_dict_of(sys.modules.get(name)).get("__spec__")
     return getattr(spec, "parallelz_snapshot", None) or None
 
 
@@ -496,7 +496,7 @@ def is_of_library(name: str, value: object) -> bool:
     parts = str(type(value).__module__).split(".")
     homes = ["sys", *(".".join(parts[: end + 1]) for end in range(len(parts)))]
     modules = (sys.modules.get(each) for each in homes if each not in own_names)
-    return any(places.attributes_of(each).get(name, Absent) is value for each in modules)
+    return any(places.instance_dict_of(each).get(name, Absent) is value for each in modules)
 
 
 def _belongs_to_user(path: Path, value: Any) -> bool:  # noqa: ANN401 - any object
@@ -535,7 +535,7 @@ def _converted(tables: places.Tables, convert: Callable[[object], object]) -> pl
 
 
 def _wrapped_by(value: object) -> object:
-    return callable(value) and places.attributes_of(value).get("__wrapped__")
+    return callable(value) and places.instance_dict_of(value).get("__wrapped__")
 
 
 def _is_long(value: Any) -> bool:  # noqa: ANN401 - any object
