@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 from collections.abc import Callable
 
@@ -11,6 +12,7 @@ from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 from sphinx.environment import BuildEnvironment
 from sphinx.pycode import ModuleAnalyzer
+from sphinx.util.docutils import SphinxRole
 from sphinx.util.nodes import make_refnode
 
 import parallelz
@@ -39,11 +41,13 @@ python_use_unqualified_type_names = True
 
 TOP_LEVEL = {"class", "exception", "function", "data"}
 # Not linked, because builds need no network.
-ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "ray"}
+ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "numpy", "ray"}
 # Type variables, and what users know as views and clients.
 UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
-# Shown with one signature and no types, because every user reads them.
+# Every user reads these, so each has one plain signature. Their docstrings give the types.
 MAPS = (parallelz.map, parallelz.imap, parallelz.using)
+# How a docstring names a guide, so that readers of `help()` can find it, too.
+GUIDE = re.compile(r"docs/([\w/]+\.md(?:#[\w-]+)?)")
 
 
 def _is_listed(env: BuildEnvironment, target: str) -> bool:
@@ -85,6 +89,33 @@ def keep_colons(
         lines[:0] = ["..", ""]
 
 
+class GuideRole(SphinxRole):
+    """A link such as ``balanced.md#maps``, which shows the title of that page or section."""
+
+    def run(self) -> tuple[list[nodes.Node], list[nodes.system_message]]:
+        """Return the node that MyST makes for a link in Markdown, and later resolves."""
+        page, _, anchor = self.text.partition("#")
+        link = pending_xref(
+            "",
+            nodes.inline(),
+            refdoc=self.env.docname,
+            refdomain="doc",
+            reftype="myst",
+            reftarget=page.removesuffix(".md"),
+            reftargetid=anchor or None,
+            refexplicit=False,
+        )
+        self.set_source_info(link)
+        return [link], []
+
+
+def link_guides(
+    app: Sphinx, what: str, name: str, obj: object, options: object, lines: list[str]
+) -> None:
+    """Turn the paths of guides in a docstring into links."""
+    lines[:] = [GUIDE.sub(r":guide:`\1`", line) for line in lines]
+
+
 def drop_overloads(app: Sphinx) -> None:
     """Make autodoc show the implementations of `MAPS`; it has no option for that."""
     for function in MAPS:
@@ -108,5 +139,7 @@ def setup(app: Sphinx) -> None:
     """Connect what is above."""
     app.connect("missing-reference", resolve_reference)
     app.connect("autodoc-process-docstring", keep_colons, priority=400)
+    app.add_role("guide", GuideRole())
+    app.connect("autodoc-process-docstring", link_guides)
     app.connect("builder-inited", drop_overloads)
     app.connect("autodoc-process-signature", drop_types)

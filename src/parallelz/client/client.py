@@ -86,37 +86,54 @@ _clients: weakref.WeakValueDictionary[int, Client] = weakref.WeakValueDictionary
 @explaining(OF_CLIENTS)
 @never_sent
 class Client:
-    """A connection to a cluster.
+    """A connection to a cluster, through which you submit tasks and get their results.
+
+    With a cluster that is running, for example after ``ipclusterz start -n 2``:
+
+    >>> import parallelz
+    >>> with parallelz.Client() as rc:
+    ...     rc.wait_for_engines(2)
+    ...     rc.load_balanced_view().map_sync(abs, [-1, -2, -3])
+    [1, 2, 3]
+
+    To start a cluster from Python, use `Cluster`, which gives you a client. You make most calls
+    through a view: `load_balanced_view` runs each call on one free engine, and ``rc[:]`` runs
+    it on every engine. In the examples of the methods, ``rc`` is a client of two engines.
+
+    Guide: docs/concepts.md#connecting
 
     Parameters
     ----------
     connection_info
-        Path of the client's connection file, or its content. None: the file of the profile's
-        cluster. ``"tcp://host:port"``: the same file, but another address of the controller.
+        This is the path of the cluster's connection file for clients, or the content of that
+        file. By default, the client finds the file in the profile. With ``"tcp://host:port"``,
+        it uses the profile's file, but reaches the controller at this address.
     profile, profile_dir, cluster_id
-        The cluster, if no file is given. Without any of these, a client in a task connects to
-        the cluster of that task.
+        These choose the cluster if you give no file. Without any of them, a client in a task
+        connects to the cluster of that task.
     timeout
-        How many seconds to wait for the cluster to exist and to answer.
+        The client waits for this many seconds for the cluster to exist and to answer.
     sshserver, sshkey
-        Connect through this host, ``[user@]host[:port]``, which can be the controller's own.
-        The system's ssh must be able to log in without a password. `sshkey` is a private key
-        file, if ssh does not find it by itself.
+        The client connects through the host `sshserver`, written as ``[user@]host[:port]``,
+        which can be the controller's own. The system's ssh must be able to log in there without
+        a password. Give a private key file as `sshkey` if ssh does not find it by itself.
     host
-        Log in to this host, ``[user@]host[:port]``, and connect to your cluster there
-        (docs/laptop.md). `profile` and `cluster_id` then mean those of that host.
+        The client logs in to this host, written as ``[user@]host[:port]``, and connects to your
+        cluster there (docs/laptop.md). `profile` and `cluster_id` then refer to that host.
     python, setup
-        How to start Python on `host`; see `Cluster`. By default, as its cluster was started.
+        These say how to start Python on `host`; see `Cluster`. By default, they are the values
+        with which its cluster was started.
     max_outstanding, when_full
-        If this many tasks are unfinished, further calls wait (``"block"``) or raise `QueueFull`
-        (``"raise"``). One map or graph may exceed the limit. Both can be changed later.
+        If `max_outstanding` tasks are unfinished, further calls wait. With
+        ``when_full="raise"``, they raise `QueueFull` instead. One map or graph may exceed the
+        limit. You can change both later, as attributes.
     cluster
-        A running `Cluster`, instead of a file or a profile.
+        Pass a running `Cluster` to connect to it, instead of naming a file or a profile.
 
     Attributes
     ----------
     cluster
-        The `Cluster` object, if this process started the cluster. Otherwise None.
+        This is the `Cluster` object if this process started the cluster, and None otherwise.
 
     Raises
     ------
@@ -271,25 +288,66 @@ class Client:
         targets: Targets = None,
         balanced: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> DirectView | LoadBalancedView:
-        """Return a view. The same arguments return the same object.
+        """Return a view. The same arguments return the same object, with its options.
+
+        >>> rc.view().apply_sync(pow, 2, 10)  # on one free engine
+        1024
+        >>> rc.view("all").apply_sync(pow, 2, 10)  # on each engine
+        [1024, 1024]
+
+        Guide: docs/concepts.md#views
 
         Parameters
         ----------
         targets
-            An engine id, or a list or slice of ids, which is evaluated now. ``"all"`` or None:
-            all engines that exist at the time of each call.
+            Give an engine id, or a list or slice of ids; a slice is evaluated now. ``"all"``
+            and None mean all engines that exist at the time of each call.
         balanced
-            True: one free engine runs each call. False: every engine runs it. None: True if
-            `targets` is None.
+            If True, one free engine runs each call. If False, every engine runs it. By default,
+            the view is balanced only if `targets` is None.
+
+        Returns
+        -------
+        LoadBalancedView or DirectView
+            The class depends on whether the view is balanced.
         """
         return self._views.get(self, targets, balanced=balanced)
 
     def direct_view(self, targets: Targets = "all", **flags: object) -> DirectView:
-        """Return a new view whose engines all run each call; see `view`."""
+        """Return a new view whose engines all run each call.
+
+        >>> rc.direct_view().apply_sync(pow, 2, 10)
+        [1024, 1024]
+
+        Guide: docs/direct.md#choosing-engines
+
+        Parameters
+        ----------
+        targets
+            Give an engine id, or a list or slice of ids. By default, each call runs on all
+            engines that exist at its time.
+        **flags
+            These set options of the `View`, such as ``block=True``.
+        """
         return DirectView(self, "all")._at(targets).set_flags(**flags)
 
     def load_balanced_view(self, targets: Targets = None, **flags: object) -> LoadBalancedView:
-        """Return a new view that runs each call on one free engine; see `view`."""
+        """Return a new view that runs each call on one free engine.
+
+        >>> lv = rc.load_balanced_view()
+        >>> lv.map_sync(str.upper, ["some", "words"])
+        ['SOME', 'WORDS']
+
+        Guide: docs/balanced.md#single-calls
+
+        Parameters
+        ----------
+        targets
+            Give a list of engine ids to use only those engines. By default, the view uses all
+            engines, including those that join later.
+        **flags
+            These set options of the `LoadBalancedView`, such as ``retries=2``.
+        """
         return LoadBalancedView(self, None)._at(targets).set_flags(**flags)
 
     def broadcast_view(
@@ -317,10 +375,23 @@ class Client:
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[object] = (),
     ) -> ViewExecutor[LoadBalancedView]:
-        """Return a new `concurrent.futures.Executor` for some engines; None: for all.
+        """Return a new `concurrent.futures.Executor` that runs its calls on the engines.
 
-        Each engine first calls ``initializer(*initargs)``. Only the tasks of this executor see
-        what that sets.
+        >>> with rc.executor() as executor:
+        ...     executor.submit(pow, 2, 10).result()
+        ...     list(executor.map(abs, [-1, -2]))
+        1024
+        [1, 2]
+
+        Guide: docs/integrations.md#concurrentfutures
+
+        Parameters
+        ----------
+        targets
+            Give a list of engine ids to use only those engines. By default, it uses all.
+        initializer, initargs
+            Each engine calls ``initializer(*initargs)`` before its first task of this executor.
+            Only the tasks of this executor see the variables that the initializer sets.
         """
         from parallelz.client.executors.executor import ViewExecutor
 
@@ -338,7 +409,21 @@ class Client:
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[object] = (),
     ) -> ViewPool:
-        """Return all engines with the interface of `multiprocessing.Pool`; see `Pool`."""
+        """Return all engines with the interface of `multiprocessing.Pool`; see `Pool`.
+
+        >>> with rc.pool() as pool:
+        ...     pool.starmap(pow, [(2, 5), (3, 2)])
+        [32, 9]
+
+        The engines keep running after the pool has ended.
+
+        Guide: docs/coming_from.md#multiprocessing
+
+        Parameters
+        ----------
+        initializer, initargs
+            Each engine calls ``initializer(*initargs)`` before its first task of this pool.
+        """
         from parallelz.client.view_pool.pool import ViewPool
 
         return ViewPool(self.load_balanced_view(), initializer, initargs)
@@ -413,19 +498,28 @@ class Client:
         interactive: bool | None = None,
         widget: object = None,
     ) -> Future[None] | None:
-        """Wait until there are `n` engines.
+        """Wait until the cluster has at least `n` engines.
+
+        >>> rc.wait_for_engines(2, timeout=60)
+        >>> rc.ids
+        [0, 1]
+
+        Guide: docs/concepts.md#connecting
 
         Parameters
         ----------
+        n
+            The number of engines to wait for, including those that have joined already.
         timeout
-            Seconds. None or a negative number: no limit.
+            This waits for at most so many seconds. None or a negative number means no limit.
         block
-            False: do not wait, but return a `concurrent.futures.Future` that is done when the
-            engines have joined.
+            If False, this does not wait. It returns a `concurrent.futures.Future` that is done
+            when the engines have joined.
         interactive
-            Whether to show a progress bar. None: only in a notebook, if it takes a while.
+            True shows a progress bar, and False hides it. By default, a bar appears only in a
+            notebook, and only if the wait takes a while.
         widget
-            Has no effect.
+            This has no effect.
 
         Raises
         ------
@@ -448,13 +542,18 @@ class Client:
     ) -> dict[object, object]:
         """Return the numbers of waiting, completed and placed tasks per engine.
 
+        >>> sorted(rc.queue_status(0))  # the counts for engine 0
+        ['completed', 'queue', 'tasks']
+
         Parameters
         ----------
         targets
-            The engines. For a single id, only its own entry is returned. None: all.
+            The engines to ask about; by default all. For a single id, you get only the entry of
+            that engine.
         verbose
-            Return lists of ids instead of numbers. The ids of completed tasks come from the
-            history. Without a history (``--store none``), their number is returned instead.
+            If True, the entries have lists of task ids instead of numbers. The ids of completed
+            tasks come from the history. Without a history (``--store none``), you still get
+            their number.
 
         Returns
         -------
@@ -550,20 +649,33 @@ class Client:
     ) -> ResultValue:
         """Call ``f(*args, **kwargs)`` on engines.
 
+        >>> rc.apply(pow, [2, 10], block=True)
+        1024
+        >>> rc.apply(pow, [2, 10], targets="all", block=True)
+        [1024, 1024]
+
+        Unlike the `View.apply` of a view, this takes the arguments of `f` as a list and a dict,
+        because its own keywords are options.
+
+        Guide: docs/concepts.md#views
+
         Parameters
         ----------
+        f, args, kwargs
+            These are the function, its positional arguments and its keyword arguments.
         bound
-            Whether to pass the engine's namespace as the first argument.
+            If True, `f` gets the engine's namespace as its first argument.
         block
-            Whether to wait for the result. None: as in `Client.block`.
+            If True, this waits for the result. By default, `Client.block` decides.
         track
-            Has no effect, because `AsyncResult.sent` always works.
+            This has no effect, because `AsyncResult.sent` always works.
         targets, balanced
-            The engines; see `view`.
+            These choose the engines, as in `view`. By default, one free engine runs the call.
         after, follow, timeout
-            Dependencies on other tasks; see `LoadBalancedView`.
+            These make the task wait for other tasks, and limit its wait; see
+            `LoadBalancedView`.
         label, tags
-            Stored with the task; see `View`.
+            These are stored with the task; see `View`.
 
         Returns
         -------
@@ -627,7 +739,17 @@ class Client:
         block: bool | None = None,
         **options: ResultValue,
     ) -> ResultValue:
-        """Call `f` on each item; see `View.map`."""
+        """Call `f` on each item, by default on the engines that are free.
+
+        >>> rc.map(abs, [-1, -2, -3], block=True)
+        [1, 2, 3]
+
+        This is short for ``rc.view(targets, balanced).map(...)``, and takes the options of
+        `View.map`. It returns the list of results if it blocks, and an `AsyncMapResult`
+        otherwise. By default, `Client.block` decides.
+
+        Guide: docs/balanced.md#maps
+        """
         is_blocking = self._is_blocking(block)
         return self.view(targets, balanced).map(f, *sequences, block=is_blocking, **options)
 
@@ -703,6 +825,15 @@ class Client:
         An engine on which `f` fails runs no tasks of this client until you `clear` it. For a
         later engine, a warning gives the cause.
 
+        >>> def load_table(size):
+        ...     global table
+        ...     table = list(range(size))
+        >>> rc.add_initializer(load_table, 3)
+        >>> rc.load_balanced_view().apply_sync(lambda: table[-1])
+        2
+
+        Guide: docs/direct.md#setting-up-every-engine
+
         Raises
         ------
         RemoteError, CompositeError
@@ -757,11 +888,20 @@ class Client:
         Each host of engines gets it with the first task that needs it, and keeps it until the
         cluster or the engines there end.
 
+        >>> from pathlib import Path
+        >>> _ = Path("stars.txt").write_text("Vega")
+        >>> stars = rc.upload("stars.txt")
+        >>> rc.load_balanced_view().apply_sync(lambda: Path(stars).read_text())
+        'Vega'
+
+        Guide: docs/data.md#files
+
         Parameters
         ----------
         path
-            If it is a Python module or a package, tasks can import it. This is for what your
-            program does not import itself, and for packages with data files.
+            The file or directory on this computer. If it is a Python module or a package, tasks
+            can import it. You need that only for modules that your program does not import
+            itself, and for packages with data files.
 
         Returns
         -------
@@ -816,16 +956,26 @@ class Client:
         self.connection.spin()
 
     def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
-        """Wait until tasks have ended; return whether all have.
+        """Wait until tasks have ended, and return whether all of them have.
+
+        >>> lv = rc.load_balanced_view()
+        >>> calls = [lv.apply_async(pow, 2, n) for n in range(3)]
+        >>> rc.wait(calls, timeout=60)
+        True
+
+        A task that has failed counts as ended, and its error is not raised here.
+
+        Guide: docs/concepts.md#your-tasks
 
         Parameters
         ----------
         jobs
-            Ids, indices of `history`, AsyncResults, any `concurrent.futures.Future`, or
-            collections of these. Tasks may belong to other clients. None: all unfinished tasks
-            of this client.
+            Give task ids, indices of `history`, AsyncResults, any `concurrent.futures.Future`,
+            or collections of these. The tasks may belong to other clients. By default, this
+            waits for all unfinished tasks of this client.
         timeout
-            Seconds. None or a negative number: no limit.
+            After this many seconds, this returns False. None or a negative number means no
+            limit.
 
         Raises
         ------
@@ -874,13 +1024,25 @@ class Client:
         returns when the controller has received the order. Use `wait` to wait for the end of
         the tasks.
 
+        >>> import time
+        >>> ar = rc.load_balanced_view().apply_async(time.sleep, 600)
+        >>> rc.cancel(ar)
+        >>> rc.wait(ar)
+        True
+        >>> ar.cancelled()
+        True
+
+        Guide: docs/results.md#cancelling
+
         Parameters
         ----------
         jobs
-            The tasks; see `wait`. None: all unfinished tasks of this client. An empty list:
-            none. Unknown ids are ignored, because these tasks may have ended long ago.
+            Name the tasks as for `wait`. By default, all unfinished tasks of this client are
+            cancelled, but an empty list cancels none. Unknown ids are ignored, because these
+            tasks may have ended long ago.
         grace
-            Seconds between the interrupt and the end of the engine.
+            A running task has this many seconds to end after the interrupt, before its engine
+            is killed.
 
         Raises
         ------
@@ -1183,13 +1345,22 @@ class Client:
     ) -> AsyncResult:
         """Return the AsyncResult of tasks of any client, even from earlier runs of the cluster.
 
+        >>> task_id = rc.load_balanced_view().apply_async(pow, 2, 10).msg_ids[0]
+        >>> rc.get_result(task_id).get()  # another program could do this, too
+        1024
+
+        Guide: docs/store.md#getting-results
+
         Parameters
         ----------
         ids
-            A msg_id, an index of `history`, an AsyncResult, an unpickled AsyncResult, or a list
-            of these; or the name of a map with ``save_as``. None: the last task of this client.
+            Give a task id, an index of `history`, an AsyncResult (which may come from a
+            pickle), or a list of these. You can also give the name of a map with ``save_as``.
+            By default, you get the last task of this client.
         block
-            Whether to wait until the tasks have ended. None: as in `Client.block`.
+            If True, this waits until the tasks have ended. By default, `Client.block` decides.
+        owner
+            This has no effect.
 
         Returns
         -------
@@ -1255,22 +1426,31 @@ class Client:
         arguments and options. Direct tasks go to the engine with the same id. The old task is
         not affected and may still be running.
 
+        >>> ar = rc.load_balanced_view().apply_async(pow, 2, 10)
+        >>> ar.get()
+        1024
+        >>> rc.resubmit(ar).get()
+        1024
+
+        Guide: docs/store.md#getting-results and docs/store.md#completing-a-map
+
         Parameters
         ----------
         indices_or_msg_ids
-            Ids, indices of `history`, AsyncResults, or a list of these. None: the last task of
-            this client. For a map with ``save_as`` or its name, only the items that have failed
-            or are missing run again, and the result is the whole map.
+            Give task ids, indices of `history`, AsyncResults, or a list of these. By default,
+            the last task of this client runs again. If you give a map with ``save_as``, or its
+            name, only its failed and missing items run again, and the result is the whole map.
         metadata
-            Has no effect.
+            This has no effect.
         block
-            Whether to wait until the tasks have ended. None: as in `Client.block`.
+            If True, this waits until the tasks have ended. By default, `Client.block` decides.
         function
-            For a saved map: what these items call, with their saved arguments and seed. None:
-            the saved function, with a warning if this program has another version of it.
+            The items of a saved map call this function instead, with their saved arguments and
+            seed. By default, they call the saved function, and you get a warning if this
+            program has another version of it.
         **flags
-            For a saved map: options of `LoadBalancedView` that replace the saved ones for these
-            items, such as ``max_runtime``, ``memory`` or ``targets``.
+            For the items of a saved map, these options of `LoadBalancedView` replace the saved
+            ones. Examples are ``max_runtime``, ``memory`` and ``targets``.
 
         Returns
         -------
@@ -1297,15 +1477,22 @@ class Client:
     ) -> list[dict[str, object]]:
         """Return records of tasks from the history.
 
+        >>> rc.load_balanced_view(label="powers").map_sync(pow, [2, 3], [5, 2])
+        [32, 9]
+        >>> [task["status"] for task in rc.db_query({"label": "powers"})]
+        ['ok', 'ok']
+
+        Guide: docs/store.md#queries
+
         Parameters
         ----------
         query
-            Conditions that must all hold, such as ``{"status": "error", "started": {"$gt":
-            yesterday}}``. ``{}`` matches every task. Operators: ``$eq $ne $lt $lte $gt $gte $in
-            $nin $and $or $not $exists $regex $glob``. Times can be datetimes, ISO 8601 or Unix
-            time.
+            A task must meet all conditions in this dict, such as ``{"status": "error",
+            "started": {"$gt": yesterday}}``. An empty dict matches every task. The operators
+            are ``$eq $ne $lt $lte $gt $gte $in $nin $and $or $not $exists $regex $glob``. A
+            time can be a datetime, a string in ISO 8601 or a Unix time.
         keys
-            The keys to return. None: all except the pickled data.
+            The records have only these keys. By default, they have all except the pickled data.
 
         Returns
         -------

@@ -101,19 +101,31 @@ class _OfControl(Generic[R]):
 @explaining(OF_CLUSTERS)
 @never_sent
 class Cluster:
-    """Starts, watches and stops one cluster.
+    """A controller and its engines, which this object starts, watches and stops.
 
-    Parameters that are None use the configuration files of the profile (docs/configuration.md),
-    or the defaults given here.
+    >>> import parallelz
+    >>> with parallelz.Cluster(n=2) as rc:  # rc is a Client of the running cluster
+    ...     rc.load_balanced_view().map_sync(abs, [-1, -2, -3])
+    [1, 2, 3]
 
-    If the controller dies, it is started again and a warning is logged. Engines keep their ids
-    and names, and no task is lost. A controller that repeatedly dies at its start is given up.
+    An engine is a Python process that runs your functions. The controller queues the calls and
+    hands them to the engines. Creating a `Cluster` starts nothing yet: use a ``with`` block in
+    a script, and `start_and_connect_sync` in a notebook.
 
     At the end of a ``with`` block, the cluster waits until the tasks of its clients have
     finished, and then stops. If the block ends with an exception, also after Ctrl-C, the
     cluster stops at once, and unfinished tasks end with it. The same applies to a script that
     ends without stopping its cluster, but a prompt or a notebook does not wait. `stop_cluster`
     never waits, and warns you if it ends unfinished tasks.
+
+    If the controller dies, it is started again and a warning is logged. Engines keep their ids
+    and variables, and no task is lost. If the controller keeps dying at its start, it is not
+    started again.
+
+    A parameter that is None takes its value from the configuration files of the profile
+    (docs/configuration.md), or else has the default given below.
+
+    Guide: docs/concepts.md#connecting
 
     Parameters
     ----------
@@ -538,7 +550,25 @@ class Cluster:
     def start_and_connect_sync(self, n: int | None = None, *, activate: bool = False) -> Client:
         """Start the cluster, wait until all engines are ready, and return a client.
 
-        With `activate`, ``%px`` uses this client, even if there is an earlier one.
+        >>> rc = parallelz.Cluster(n=2).start_and_connect_sync()
+        >>> rc.ids
+        [0, 1]
+        >>> rc.close()
+        >>> rc.cluster.stop_cluster_sync()  # otherwise it runs until Python exits
+
+        Guide: docs/concepts.md#connecting
+
+        Parameters
+        ----------
+        n
+            The number of engines to start. By default, it is the `n` of the cluster.
+        activate
+            If True, ``%px`` uses the new client, even if there is an earlier one.
+
+        Returns
+        -------
+        Client
+            The client is connected, and its attribute ``cluster`` is this cluster.
 
         Raises
         ------

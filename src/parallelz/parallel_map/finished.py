@@ -56,11 +56,27 @@ def _ask_for_patience() -> None:
 
 
 def finished_results() -> dict[int, Any]:
-    """Return what a `map` had finished before an error or Ctrl-C, by the numbers of its items.
+    """Return the results that a `map` had finished before an error or Ctrl-C stopped it.
 
     A notebook or prompt keeps these results until another map stops early with results. To free
-    them sooner, call ``finished_results().clear()``. A script keeps none: catch the exception,
-    and read its ``results``.
+    them sooner, call ``finished_results().clear()``.
+
+    A script keeps none. There, catch the exception and read its ``results``:
+
+    >>> import parallelz
+    >>> try:
+    ...     parallelz.map(lambda x: 1 / x, [1, 2, 0], n=1)
+    ... except ZeroDivisionError as error:
+    ...     finished = error.results
+    >>> finished
+    {0: 1.0, 1: 0.5}
+
+    Guide: docs/results.md#in-a-map
+
+    Returns
+    -------
+    dict
+        The keys are the indices of the finished items, and the values are their results.
     """
     if not _has_prompt():
         warn_user(

@@ -158,29 +158,55 @@ def imap(
 ) -> Results[Any]:
     """Call `f` on each item in parallel, and return an iterator over the results.
 
-    ::
+    >>> import itertools, parallelz
+    >>> for square in parallelz.imap(lambda x: x * x, itertools.count(), n=2):
+    ...     if square > 5:
+    ...         break
+    ...     print(square)
+    0
+    1
+    4
 
-        for fit in parallelz.imap(fit_star, read_stars()):
-            save(fit)
+    Use it instead of `map` if you want each result as soon as it is ready, or if the input is
+    too long to hold in memory. If an item fails, the iterator raises the error when it reaches
+    that item, and the iteration ends.
 
-    The keywords, random numbers and cache entries are those of `map`. An error is raised in
-    place of its result, and ends the iteration. The workers end with the loop, also after
-    ``break``, or with the last result if the input has a length. If you keep the iterator in a
-    variable and may stop early, use it in a ``with`` block, or call its ``close()``.
+    The workers end with the loop, also after ``break``. If the input has a length, they end
+    with the last result. If you keep the iterator in a variable and may stop early, use it in a
+    ``with`` block, or call its ``close()``.
 
-    This call captures the globals of `f`, so tasks do not see what the loop changes later. Each
-    item is captured when it is read. Workers that are forks hold the files and pipes that were
-    open at this call: to close one before the loop ends, pass ``context="spawn"``.
+    Tasks see the global variables of `f` as they are at this call, even if your loop changes
+    them later. They see each item as it is when `imap` reads it. Workers that are forks hold
+    the files and pipes that were open at this call. If you need to close one of those before
+    the loop ends, pass ``context="spawn"``.
+
+    Guide: docs/balanced.md#endless-input
 
     Parameters
     ----------
-    *sequences
-        They may be endless. They are read while you take results, a few tasks per worker ahead.
-        If their length is known, workers pass a slow item until 64 MiB of results wait.
-    copy
-        False also captures the items of lists, tuples and arrays at this call.
-    ordered
-        False: yield results as they finish, so that a slow item does not hold up the others.
+    f : Callable
+        The function to call for each item.
+    *sequences : Iterable
+        Pass one sequence for each argument of `f`. They may be endless, because `imap` reads
+        them while you take results, a few tasks ahead for each worker. If their length is
+        known, the other workers go on past a slow item until 64 MiB of results are waiting.
+    ordered : bool
+        By default, the results come in the order of the input. If False, they come as they
+        finish, so that a slow item does not hold up the others.
+    copy : bool
+        Pass False if tasks only read their data, as for `map`. Tasks then see the items of a
+        list, tuple or array as they are at this call.
+    n, seed, cache, retries, max_runtime, return_exceptions, progress, label
+        These mean the same as for `map`. With the same seed, both functions give an item the
+        same random numbers, and each finds the results that the other has cached.
+    chunksize, strict, context, cluster_options, **flags
+        These mean the same as for `map`, too.
+
+    Returns
+    -------
+    Iterator
+        The iterator yields the result of `f` for each item. Its ``close()`` cancels the
+        remaining tasks and ends the workers.
     """
     common = {
         "seed": seed,

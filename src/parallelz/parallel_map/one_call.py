@@ -134,65 +134,100 @@ def map(
 ) -> list[Any]:
     """Call `f` on each item in parallel, and return the list of results, in order.
 
-    ::
+    >>> import parallelz
+    >>> def square(x):
+    ...     return x * x
+    >>> parallelz.map(square, range(5))
+    [0, 1, 4, 9, 16]
+    >>> parallelz.map(pow, [2, 3, 4], [5, 2, 1], n=2)  # two arguments, on two workers
+    [32, 9, 4]
 
-        fits = parallelz.map(fit, stars)
-        fits = parallelz.map(fit, stars, seed=1, cache=True)
+    Each map gets fresh workers, which have never run a task. Inside a `using` block, it runs on
+    the workers of that block instead.
 
-    Each call gets workers that have never run a task, unless it is inside `using`. In a script
-    on Linux, they are usually forks, and see your program as it is now. Each has its own
-    position in open files, and must make its own connections. Other workers get `f` and the
-    globals that it reads, and import modules themselves.
+    In a script on Linux, the workers are usually forks: copies of your program as it is now.
+    Each fork has its own position in your open files, and must make its own network
+    connections. In a notebook, on macOS or Windows, and on other hosts, the workers are new
+    processes. They get `f` and the global variables that it reads. They import your modules
+    again, and then get your program's changes to those modules, such as ``config.N = 5``.
 
-    The first error ends the map at once, and names its item. Ctrl-C shows the item that has run
-    longest. Either exception has ``results``, a dict of the finished results by the numbers of
-    their items. If your exception has that attribute itself, use ``parallelz_results``. In a
-    notebook or at a prompt, call `finished_results`.
+    The first error ends the map at once, and names the item that failed. If you press Ctrl-C,
+    the map shows the item that has run longest. In both cases, the exception has the attribute
+    ``results``, a dict from the index of each finished item to its result. If your exception
+    has such an attribute of its own, read ``parallelz_results``. In a notebook or at a prompt,
+    call `finished_results`.
+
+    Guide: docs/balanced.md#a-map-in-one-call
 
     Parameters
     ----------
-    *sequences
-        One for each argument of `f`. Iterators are read to their end first.
-    n
-        How many workers, but no more than there are items. None or -1: one per core of this
-        computer. -2: one less. A batch system needs a number.
-    seed
-        Gives each item its own random numbers, the same on any number of workers. Needs numpy.
-    cache
-        True, a directory or a `Cache`: keep each result on disk, so that the map can resume.
-    retries
-        How often to run a failed task again. None: never, except that a map with `cache`
-        repeats an item up to three times if its host or job is lost. 0 forbids that, too.
-    max_runtime
-        Stop a task that runs for longer than this many seconds. None: never.
-    return_exceptions
-        Return exceptions in place of results, and go on. A crash then costs one task.
-    check
-        Compute this many items again in your program, and warn if a result differs; floats by
-        more than a relative 1e-6. True: 3. Their side effects happen again.
-    progress
-        Whether to show a progress bar.
-    label
-        The name of that bar, and of the tasks in a history.
-    chunksize
-        Items per task. The items of a chunk wait together if `f` is an ``async def``. A crash
-        or Ctrl-C loses the chunks that are running.
-    strict
-        As in `zip`, for sequences of different lengths. True: raise ValueError. False: end with
-        the shortest. None: the same, with a warning if the lengths are known.
-    copy
-        True: each task gets a fresh copy of its item, and of the data in a `functools.partial`
-        or in the object of a method. If that data has over 1 MiB apart from arrays, it is
-        copied only if your own code seems to change it; an object in the items always is. False
-        says that tasks only read these. Each worker then keeps one copy, and forks need none.
-    context
-        ``"spawn"``: workers are not forks. ``"fork"``: forks share the program's connections.
-    cluster_options
-        Arguments for `Cluster`, such as ``{"engines": "slurm"}``. None: those in the variable
-        ``PARALLELZ_MAP_OPTIONS``, as JSON, whose ``n`` replaces that of the map.
+    f : Callable
+        The function to call for each item. It may be a lambda, a function of a notebook or an
+        ``async def``.
+    *sequences : Iterable
+        Pass one sequence for each argument of `f`, as for Python's own ``map``. An iterator is
+        read to its end before the first task starts; `imap` reads it as it goes.
+    n : int or None
+        The number of workers. None and -1 mean one worker for each core of this computer, and
+        -2 means one worker less. The map never starts more workers than it has items. On a
+        batch system, you must give a number.
+    seed : Seed or None
+        With a seed, each item gets its own random numbers, which are the same in each run and
+        on any number of workers; see `rng`. This needs numpy.
+    cache : bool, str, os.PathLike, Cache or None
+        With a cache, the map keeps each result on disk, and a later map computes only the
+        missing results. True uses the default directory. You can also pass a directory or a
+        `Cache`. See docs/sweeps.md for when a result is computed again.
+    retries : int or None
+        How many times a failed task runs again. By default, it does not, with one exception: a
+        map with `cache` repeats an item up to three times if its host or job is lost. Pass 0 if
+        an item must never start twice.
+    max_runtime : float or None
+        A task that runs for longer than this many seconds is stopped, and fails with
+        `TaskTimeout`. By default, there is no limit.
+    return_exceptions : bool
+        If True, an error does not end the map. The list then has the exception in place of that
+        item's result. If a worker crashes, only the item or chunk that it was running fails.
+    check : bool or int
+        After the map, your own process computes this many items again, and warns you if a
+        result differs. True checks three items. Floats count as different beyond a relative
+        1e-6. The side effects of these items happen a second time.
+    progress : bool
+        Pass False to hide the progress bar.
+    label : str or None
+        This text names the progress bar, and the tasks if the cluster has a history. By
+        default, the bar has the name of `f`.
+    chunksize : int or None
+        The number of items in each task. By default, each item is a task of its own. If `f` is
+        an ``async def``, the items of a chunk run concurrently. A crash or Ctrl-C loses all
+        results of the chunks that are running.
+    strict : bool or None
+        This decides what happens if the sequences differ in length. True raises ValueError, as
+        in `zip`. False stops at the end of the shortest sequence. None stops there too, but
+        warns you if the lengths are known.
+    copy : bool
+        By default, each task gets a fresh copy of its item, so a task that changes its argument
+        does not affect other tasks. If `f` is a `functools.partial` or a method, its arguments
+        or its object are copied, too. (If those hold over 1 MiB apart from arrays, they are
+        copied only if your own code seems to change them.) Pass False if tasks only read all
+        this data. Each worker then keeps one copy, and forks need none.
+    context : str or None
+        Pass ``"spawn"`` for workers that are new processes, even where forks are possible. Pass
+        ``"fork"`` for forks that share your program's connections. See docs/forks.md for the
+        differences.
+    cluster_options : Mapping or None
+        These arguments for `Cluster` say where the workers run, as in ``{"engines": "slurm"}``.
+        By default, the map reads them as JSON from the environment variable
+        ``PARALLELZ_MAP_OPTIONS``, if that is set. An ``n`` in that variable replaces the `n` of
+        the map.
     **flags
-        ``cores``, ``memory``, ``resources``, ``labels``, ``priority``, ``max_running``,
-        ``retry_delay`` and ``tags``, as in a `LoadBalancedView`.
+        The map also takes these options of a `LoadBalancedView`: ``cores``, ``memory``,
+        ``resources``, ``labels``, ``priority``, ``max_running``, ``retry_delay`` and ``tags``.
+
+    Returns
+    -------
+    list
+        The list has the result of `f` for each item, in the order of the input.
 
     Raises
     ------

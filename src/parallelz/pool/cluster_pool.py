@@ -40,24 +40,35 @@ _finishing: WeakSet[Jobs] = WeakSet()  # of closed pools whose only tasks are th
 class Pool(ViewPool):
     """A replacement for `multiprocessing.Pool`, on this host or on a cluster.
 
-    On Linux, local workers are forks of the program. Lambdas and functions of notebooks work, a
-    script needs no ``__main__`` guard, and a call whose worker dies raises `EngineError`.
+    >>> import parallelz
+    >>> with parallelz.Pool(2) as pool:
+    ...     pool.map(lambda x: x * x, range(5))
+    [0, 1, 4, 9, 16]
+
+    On Linux, local workers are forks of your program. Unlike with `multiprocessing`, lambdas
+    and functions of notebooks work, and a script needs no ``__main__`` guard. If a worker dies,
+    its call raises `EngineError`.
+
+    Guide: docs/coming_from.md#multiprocessing
 
     Parameters
     ----------
     processes
-        How many workers to start. None: one per core, or what the launcher suggests.
+        The number of workers. By default, the pool starts one for each core, or as many as its
+        launcher suggests.
     initializer, initargs
-        Each worker calls ``initializer(*initargs)`` first. An error there is raised here.
+        Each worker calls ``initializer(*initargs)`` before its first task. If that raises an
+        error, so does the creation of the pool.
     maxtasksperchild
-        Replace a worker after this many tasks, where a chunk is one task. None: never.
+        A worker is replaced after this many tasks, where a chunk counts as one task. By
+        default, workers last as long as the pool.
     context
-        With ``"spawn"`` or ``"forkserver"``, or such a context of `multiprocessing`, workers
-        are not forks of the program.
+        Pass ``"spawn"`` or ``"forkserver"``, or such a context of `multiprocessing`, for
+        workers that are not forks of your program.
     cluster_options
-        Arguments for `Cluster`, such as ``{"engines": "slurm"}``. With ``profile`` or
-        ``profile_dir``, the pool reads the configuration there, and leaves its logs there.
-        Otherwise it uses a temporary directory.
+        These arguments for `Cluster` say where the workers run, as in ``{"engines": "slurm"}``.
+        If they include ``profile`` or ``profile_dir``, the pool reads its configuration there,
+        and leaves its logs there. Otherwise it uses a temporary directory.
     """
 
     def __init__(

@@ -29,18 +29,30 @@ class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
     If a worker dies, only its call fails, and the executor keeps working. The error is both
     an `EngineError` and a ``BrokenProcessPool``.
 
+    >>> import parallelz
+    >>> with parallelz.ProcessPoolExecutor(2) as executor:
+    ...     executor.submit(pow, 2, 10).result()
+    1024
+
+    Guide: docs/coming_from.md#concurrentfutures
+
     Parameters
     ----------
     max_workers
-        How many workers to start. None: one per core, or what the launcher suggests.
+        The number of workers. By default, the executor starts one for each core, or as many as
+        its launcher suggests.
     mp_context
-        With that of ``spawn`` or ``forkserver``, workers are not forks of the program.
+        Pass the context ``spawn`` or ``forkserver`` of `multiprocessing` for workers that are
+        not forks of your program.
     initializer, initargs
-        Each worker calls ``initializer(*initargs)`` first. An error there is raised here.
+        Each worker calls ``initializer(*initargs)`` before its first task. If that raises an
+        error, so does the creation of the executor.
     max_tasks_per_child
-        Replace a worker after this many tasks, where a chunk is one task. None: never.
+        A worker is replaced after this many tasks, where a chunk counts as one task. By
+        default, workers last as long as the executor.
     cluster_options
-        Arguments for `Cluster`, such as ``{"engines": "slurm"}``; see `Pool`.
+        These arguments for `Cluster` say where the workers run, as in ``{"engines": "slurm"}``;
+        see `Pool`.
     """
 
     def __init__(

@@ -132,13 +132,22 @@ def depend(
 def require(*objects: object, **mapping: object) -> Callable[[Callable[P, R]], dependent[P, R]]:
     """Decorate a function so that it runs only on engines that have what it needs.
 
+    >>> @parallelz.require("math")
+    ... def root(x):
+    ...     return math.sqrt(x)
+    >>> rc.load_balanced_view().apply_sync(root, 16)
+    4.0
+
+    Guide: docs/scheduling.md#choosing-engines
+
     Parameters
     ----------
     *objects
-        Modules or their names, which the engine imports into its namespace; and functions and
-        classes, which are assigned there to their own names unless the user has set these.
+        For a module or the name of one, the engine imports that module into its namespace. A
+        function or class is assigned to its own name there, unless you have set that name
+        yourself.
     **mapping
-        Other objects to assign there, by name.
+        Each of these objects is assigned on the engine, with its keyword as the name.
 
     Raises
     ------

@@ -7,14 +7,24 @@ from typing import Any
 
 
 class Reference:
-    """Refers, in a call, to an object in the namespace of the engine.
+    """A stand-in, in a call, for a variable that the engine already has.
+
+    >>> rc[:].scatter("part", [1, 2, 3, 4], block=True)
+    [None, None]
+    >>> rc[:].apply_sync(sum, parallelz.Reference("part"))
+    [3, 7]
+
+    A reference can be the function, an argument, or an item of a list, tuple or dict that is an
+    argument.
+
+    Guide: docs/direct.md#variables
 
     Parameters
     ----------
     name
-        A name, or an expression such as ``"a.b"`` or ``"x[3]"``. The engine evaluates it when
-        the task runs, and raises NameError if it does not exist. A reference can be the
-        function, an argument, or an item of a list, tuple or dict that is an argument.
+        Give the name of a variable, or an expression such as ``"a.b"`` or ``"x[3]"``. The
+        engine evaluates it when the task runs, and raises NameError if the variable does not
+        exist.
     """
 
     def __init__(self, name: str) -> None:

@@ -85,14 +85,29 @@ class CacheEntry(NamedTuple):
 class Cache:
     """A directory with cached results. Pass it as ``cache=``, or use it to list and clear them.
 
+    >>> cache = parallelz.Cache("results", bytes_max="50GB")
+    >>> def square(x):
+    ...     return x * x
+    >>> rc.load_balanced_view().map_sync(square, range(3), cache=cache)
+    [0, 1, 4]
+    >>> len(cache.list())  # one entry for each version of a function
+    1
+    >>> freed_bytes = cache.clear(square)
+    >>> cache.list()
+    []
+
+    Guide: docs/sweeps.md#where-the-results-are
+
     Parameters
     ----------
     directory
-        None: that of ``cache=True``, which is IPython's directory.
+        The cache keeps its files in this directory. By default, that is IPython's directory,
+        which ``cache=True`` uses, too.
     bytes_max
-        The limit, such as ``"50GB"``. Beyond it, the results of the functions that were unused
-        for the longest time are deleted. None: ``$PARALLELZ_CACHE_BYTES_MAX``, or the limit
-        with which the directory was last used, or 10 GB.
+        The size limit of the cache, such as ``"50GB"``. When the cache grows beyond it, the
+        results of the least recently used functions are deleted. By default, the limit comes
+        from the environment variable ``PARALLELZ_CACHE_BYTES_MAX``. Without that variable, the
+        directory keeps the limit with which it was last used, which is 10 GB at first.
     """
 
     def __init__(

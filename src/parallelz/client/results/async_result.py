@@ -126,10 +126,20 @@ _becoming_future = threading.Lock()
 class AsyncResult(Future[R]):
     """The result of a call that may still be running.
 
-    Views return it. For a call on one engine its value is what the function returned; for a
-    call on a list of engines it is a list of those values, in the order of the engines.
+    >>> ar = rc.load_balanced_view().apply_async(pow, 2, 10)  # returns at once
+    >>> ar.get()  # waits
+    1024
+    >>> ar.successful()
+    True
 
-    You can also pass it to `concurrent.futures.wait`, `as_completed` and `asyncio.wrap_future`.
+    You get one from a view's `View.apply_async`. For a call on one engine, its value is what
+    the function returned. For a call on a list of engines, it is a list of those values, in the
+    order of the engines.
+
+    You can also ``await`` it, and pass it to `concurrent.futures.wait`,
+    `concurrent.futures.as_completed` and `asyncio.wrap_future`.
+
+    Guide: docs/results.md
     """
 
     __slots__ = (
@@ -212,7 +222,14 @@ class AsyncResult(Future[R]):
     # -- waiting ---------------------------------------------------------------------------
 
     def ready(self) -> bool:
-        """Return whether every task has ended, with a result or without."""
+        """Return whether every task has ended, with a result or an error. This does not wait.
+
+        >>> ar = rc.load_balanced_view().apply_async(pow, 2, 10)
+        >>> ar.get()
+        1024
+        >>> ar.ready()
+        True
+        """
         return self._is_done()
 
     def _is_done(self) -> bool:
@@ -253,19 +270,31 @@ class AsyncResult(Future[R]):
     ) -> bool | tuple[set[AsyncResult], set[AsyncResult]]:
         """Wait until every task has ended, or until the first one has.
 
+        >>> ar = rc.load_balanced_view().map_async(abs, [-1, -2, -3])
+        >>> ar.wait(timeout=60)
+        True
+
+        Unlike `get`, this raises neither the errors of tasks nor TimeoutError.
+
+        Guide: docs/results.md#waiting
+
         Parameters
         ----------
         timeout
-            Seconds. None or a negative number: no limit. 0: do not wait.
+            This waits for at most so many seconds, and with 0 not at all. None or a negative
+            number means no limit.
         return_when
-            ``FIRST_COMPLETED``, ``FIRST_EXCEPTION`` (the first task that fails) or
-            ``ALL_COMPLETED``, as for `concurrent.futures.wait`.
+            With ``FIRST_COMPLETED``, this returns when any task has ended. With
+            ``FIRST_EXCEPTION``, it returns when a task has failed or all have ended. With
+            ``ALL_COMPLETED``, it waits for all. The names are those of
+            `concurrent.futures.wait`.
 
         Returns
         -------
-        bool
-            Whether every task has ended. With `return_when`, two sets instead: the results of
-            single tasks (see `split`) that have ended, and of those that have not.
+        bool or tuple
+            The bool says whether every task has ended. With `return_when`, you get two sets
+            instead, of the ended and the unfinished tasks. Each task is an `AsyncResult` of its
+            own; see `split`.
         """
         if return_when is None:
             return self._wait_for_all(limit_of(timeout))
@@ -337,7 +366,13 @@ class AsyncResult(Future[R]):
             self._display = None
 
     def successful(self) -> bool:
-        """Return whether every task has a result.
+        """Return whether every task has returned a result, and none has failed.
+
+        >>> ar = rc.load_balanced_view().apply_async(int, "twelve")
+        >>> ar.wait()
+        True
+        >>> ar.successful()
+        False
 
         Raises
         ------
@@ -383,15 +418,34 @@ class AsyncResult(Future[R]):
     ) -> ResultValue:
         """Wait for the result and return it.
 
+        >>> lv = rc.load_balanced_view()
+        >>> lv.apply_async(pow, 2, 10).get(timeout=60)
+        1024
+        >>> try:
+        ...     lv.apply_async(int, "twelve").get()
+        ... except ValueError:  # the class that the task has raised
+        ...     print("not a number")
+        not a number
+
+        Guide: docs/results.md#errors
+
         Parameters
         ----------
         timeout
-            Seconds. None or a negative number: no limit. 0: do not wait.
+            This waits for at most so many seconds, and with 0 not at all. None or a negative
+            number means no limit.
         return_exceptions
-            Return exceptions in place of missing results instead of raising them.
+            If True, you get the exception in place of each result that has failed, and it is
+            not raised.
         return_when
-            ``FIRST_EXCEPTION``: as soon as a task fails, raise its error without waiting for
-            the others.
+            With ``FIRST_EXCEPTION``, the error of a task is raised as soon as that task fails.
+            By default, this waits for all tasks first.
+
+        Returns
+        -------
+        object
+            This is what the function has returned. For a map, or a call on a list of engines,
+            it is a list of those values.
 
         Raises
         ------
@@ -498,7 +552,19 @@ class AsyncResult(Future[R]):
         return self.get()
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait, and return the exception that `get` would raise; None if there is a result."""
+        """Wait, and return the exception that `get` would raise; None if there is a result.
+
+        >>> error = rc.load_balanced_view().apply_async(int, "twelve").exception()
+        >>> isinstance(error, ValueError)
+        True
+
+        Guide: docs/results.md#errors
+
+        Parameters
+        ----------
+        timeout
+            After this many seconds, this raises TimeoutError. By default, there is no limit.
+        """
         if not self.wait(timeout):
             raise self._not_ready()
         try:
@@ -508,7 +574,15 @@ class AsyncResult(Future[R]):
         return None
 
     def get_dict(self, timeout: float | None = None) -> dict[int, ResultValue]:
-        """Wait, and return the results by engine id.
+        """Wait, and return a dict from the id of each engine to its result.
+
+        >>> rc[:].apply_async(pow, 2, 10).get_dict()
+        {0: 1024, 1: 1024}
+
+        Parameters
+        ----------
+        timeout
+            After this many seconds, this raises TimeoutError. By default, there is no limit.
 
         Raises
         ------
@@ -625,6 +699,13 @@ class AsyncResult(Future[R]):
         """Call ``function(self)`` when every task has ended; immediately if they have.
 
         A separate thread calls all callbacks, one after the other. They may wait for results.
+
+        >>> import queue
+        >>> finished = queue.Queue()
+        >>> ar = rc.load_balanced_view().apply_async(pow, 2, 10)
+        >>> ar.add_done_callback(lambda done: finished.put(done.get()))
+        >>> finished.get()
+        1024
         """
         call = self._connection.callbacks.call
         self._when_done(lambda: call(partial(function, self)))
@@ -708,18 +789,27 @@ class AsyncResult(Future[R]):
     def cancel(self, grace: float = CANCEL_GRACE_S) -> bool:
         """Cancel the tasks, including those that run; see `Client.cancel`.
 
+        >>> import time
+        >>> ar = rc.load_balanced_view().apply_async(time.sleep, 600)
+        >>> ar.cancel()
+        True
+        >>> isinstance(ar.exception(), parallelz.TaskAborted)
+        True
+
+        Guide: docs/results.md#cancelling
+
         Parameters
         ----------
         grace
-            Seconds that a running task has to end after the interrupt, before its engine is
-            ended.
+            A running task has this many seconds to end after the interrupt, before its engine
+            is killed.
 
         Returns
         -------
         bool
-            False if every task had ended already. Otherwise they end soon: with `TaskAborted`,
-            or with their result if they ended before the order reached their engine. Then
-            `cancelled` shows which.
+            This is False if every task had ended already. Otherwise the tasks end soon, usually
+            with `TaskAborted`. A task that finishes before the order reaches its engine keeps
+            its result. `cancelled` then tells you which has happened.
         """
         return not self.ready() and cancel(self._connection, self._places, grace, self.ready)
 
@@ -742,7 +832,16 @@ class AsyncResult(Future[R]):
 
     @property
     def metadata(self) -> Metadata | list[Metadata]:
-        """What is known of the task so far, or a list of that for several tasks."""
+        """What is known of the task so far, or a list of that for several tasks.
+
+        >>> ar = rc[1].apply_async(pow, 2, 10)
+        >>> ar.get()
+        1024
+        >>> ar.metadata["engine_id"], ar.metadata["status"]
+        (1, 'ok')
+
+        Guide: docs/results.md#metadata
+        """
         everything = self._all_metadata()
         return everything[0] if self._is_single else everything
 
@@ -824,7 +923,16 @@ class AsyncResult(Future[R]):
 
     @property
     def stdout(self) -> Shown:
-        """What the task has printed so far, or a list of that."""
+        """The text that the task has printed so far, or a list of texts for several tasks.
+
+        >>> ar = rc.load_balanced_view().apply_async(print, "converged", end="")
+        >>> ar.wait()
+        True
+        >>> ar.stdout
+        'converged'
+
+        Guide: docs/output.md
+        """
         return self._known("stdout")
 
     @property

@@ -127,8 +127,18 @@ class _KeptItems(ResultIterator):
 class AsyncMapResult(AsyncResult[list[R]]):
     """The result of a map: a sequence with one item for each item of the input.
 
-    Iterating yields each item as soon as it arrives. With ``ordered=False`` they come in the
-    order of arrival.
+    >>> ar = rc.load_balanced_view().map_async(abs, [-1, -2])
+    >>> for size in ar:
+    ...     print(size)
+    1
+    2
+    >>> ar.get()
+    [1, 2]
+
+    Iterating yields each item as soon as it and all earlier items have arrived. If the map has
+    ``ordered=False``, the items come in the order of their arrival.
+
+    Guide: docs/balanced.md#maps
     """
 
     __slots__ = ("_chunk_lengths", "_fails_fast", "_is_ordered", "_returns_exceptions")

@@ -176,17 +176,34 @@ def load(
 ) -> list[Any]:
     """Return the results of a map that was submitted with ``save_as``. It needs no cluster.
 
-    It does not wait for unfinished items; ``Client.get_result(name).get()`` does.
+    >>> lv = rc.load_balanced_view()
+    >>> lv.map_sync(abs, [-1, -2, -3], save_as="sizes")
+    [1, 2, 3]
+    >>> parallelz.load("sizes")  # also in another program, after the cluster has stopped
+    [1, 2, 3]
+
+    This function does not wait for unfinished items. To wait for them, connect to the cluster
+    and call ``rc.get_result(name).get()``.
+
+    Guide: docs/store.md#maps-saved-by-name
 
     Parameters
     ----------
+    name
+        The name that the map was given as ``save_as``.
     return_exceptions
-        Return an exception in place of each result that has failed or is missing, as if the map
-        had been submitted with this option. That of a missing one is a `TaskLost`.
+        If True, the list has an exception in place of each result that has failed or is
+        missing. The exception for a missing result is a `TaskLost`.
     host
-        The computer on which the cluster ran, as for ssh: ``"me@login"``. None: this one.
+        If the cluster ran on another computer, name it as you would for ssh: ``"me@login"``.
     python, setup
-        As for `Cluster`. None: those with which you last started a cluster there.
+        These say how to start Python on `host`; see `Cluster`. By default, they are the values
+        with which you last started a cluster there.
+
+    Returns
+    -------
+    list
+        The list has the result of each item, in the order of the map's input.
 
     Raises
     ------
@@ -245,12 +262,21 @@ def delete_saved(
 ) -> None:
     """Delete a map that was submitted with ``save_as``, so that its name is free again.
 
-    Its unfinished tasks keep running, but their results are not saved.
+    >>> lv = rc.load_balanced_view()
+    >>> lv.map_sync(abs, [-1, -2], save_as="trial")
+    [1, 2]
+    >>> parallelz.delete_saved("trial")
+
+    Unfinished tasks of the map keep running, but their results are not saved.
+
+    Guide: docs/store.md#maps-saved-by-name
 
     Parameters
     ----------
+    name
+        The name that the map was given as ``save_as``.
     host, python, setup
-        As for `load`.
+        These say how to reach a map on another computer; see `load`.
 
     Raises
     ------

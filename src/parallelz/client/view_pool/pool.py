@@ -135,10 +135,23 @@ class ViewPool:
     ) -> PoolResult[T]:
         """Call ``func(*args, **kwds)`` in a worker without waiting.
 
+        >>> with rc.pool() as pool:  # or parallelz.Pool()
+        ...     pending = pool.apply_async(pow, (2, 10))
+        ...     pending.get()
+        1024
+
         Parameters
         ----------
+        func, args, kwds
+            These are the function, its positional arguments and its keyword arguments.
         callback, error_callback
-            Called with the result, or with the error. One thread runs all callbacks.
+            The pool calls `callback` with the result, or `error_callback` with the error. One
+            thread of your program runs all callbacks.
+
+        Returns
+        -------
+        PoolResult
+            Its ``get()`` waits for the result and returns it.
         """
 
         def submit() -> list[Submission]:
@@ -153,7 +166,26 @@ class ViewPool:
         iterable: Iterable[object],
         chunksize: SupportsIndex | None = None,
     ) -> list[T]:
-        """Call `func` on each item and return the results, or raise the first item's error."""
+        """Call `func` on each item and return the results, or raise the first item's error.
+
+        >>> with rc.pool() as pool:  # or parallelz.Pool()
+        ...     pool.map(abs, [-1, -2, -3])
+        [1, 2, 3]
+
+        Parameters
+        ----------
+        func
+            The function to call. It takes one item as its argument.
+        iterable
+            The items. An iterator is read to its end first.
+        chunksize
+            The number of items in each task. By default, the pool chooses it.
+
+        Returns
+        -------
+        list
+            The list has the result for each item, in the order of the input.
+        """
         return _get_or_cancel(self.map_async(func, iterable, chunksize))
 
     def map_async(
@@ -178,7 +210,12 @@ class ViewPool:
         iterable: Iterable[Iterable[object]],
         chunksize: SupportsIndex | None = None,
     ) -> list[T]:
-        """The same as `map`, where each item has the arguments of one call."""
+        """Call ``func(*item)`` for each item, and return the list of results; see `map`.
+
+        >>> with rc.pool() as pool:  # or parallelz.Pool()
+        ...     pool.starmap(pow, [(2, 5), (3, 2)])
+        [32, 9]
+        """
         return _get_or_cancel(self.starmap_async(func, iterable, chunksize))
 
     def starmap_async(
@@ -202,13 +239,25 @@ class ViewPool:
     def imap(
         self, func: Callable[[Any], T], iterable: Iterable[object], chunksize: SupportsIndex = 1
     ) -> PoolIterator[T]:
-        """Call `func` on each item, and return an iterator over the results, in order."""
+        """Call `func` on each item, and return an iterator over the results, in order.
+
+        >>> with rc.pool() as pool:  # or parallelz.Pool()
+        ...     for size in pool.imap(len, ["one", "three"]):
+        ...         print(size)
+        3
+        5
+        """
         return self._imap(func, iterable, chunksize, ordered=True)
 
     def imap_unordered(
         self, func: Callable[[Any], T], iterable: Iterable[object], chunksize: SupportsIndex = 1
     ) -> PoolIterator[T]:
-        """The same as `imap`, but the results come as soon as they are ready."""
+        """Call `func` on each item, and return an iterator over the results as they finish.
+
+        >>> with rc.pool() as pool:  # or parallelz.Pool()
+        ...     sorted(pool.imap_unordered(len, ["one", "three"]))
+        [3, 5]
+        """
         return self._imap(func, iterable, chunksize, ordered=False)
 
     def _whole(self, func: Callable[..., object]) -> Any:  # noqa: ANN401 - a callable

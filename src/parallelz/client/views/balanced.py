@@ -81,37 +81,56 @@ N = TypeVar("N", bound=Hashable)
 class LoadBalancedView(TypedView):
     """A view that runs each call on any free engine.
 
+    >>> lv = rc.load_balanced_view(retries=2)
+    >>> lv.apply_sync(pow, 2, 10)
+    1024
+    >>> lv.map_sync(abs, [-1, -2, -3])
+    [1, 2, 3]
+
+    Its calls and maps are the methods of `View`. The attributes below are options for its
+    tasks. You can assign them, or pass them to `Client.load_balanced_view` or
+    `View.with_flags`.
+
+    Guide: docs/balanced.md#options and docs/scheduling.md
+
     Attributes
     ----------
     after
-        Tasks that must end before this one starts. A msg_id, an AsyncResult, a `Dependency`, or
-        a collection of these. None: none.
+        A task starts only after these tasks have ended. Give a task id, an `AsyncResult`, a
+        `Dependency`, or a collection of these.
     follow
-        The same, and the task runs on an engine that ran one of them.
+        This works like `after`, and the task also runs on an engine that ran one of these
+        tasks.
     timeout
-        How many seconds a task may wait for an engine. None or 0: no limit.
+        A task may wait for an engine for this many seconds. None or 0 means no limit.
     retries
-        How often to run a failed task again, on another host or engine if there is one.
+        A failed task runs again up to this many times, on another host or engine if there is
+        one. The default is 0.
     retry_delay
-        Seconds before the first retry. The delay doubles with each retry.
+        The first retry waits for this many seconds. The delay doubles with each retry.
     max_runtime
-        Stop a task that runs for longer than this many seconds. None or 0: never. The time that
-        its data take to reach the engine counts, too.
+        A task that runs for longer than this many seconds is stopped. The time that its data
+        takes to reach the engine counts, too. None or 0 means no limit.
     priority
-        An integer. Tasks with a higher priority start first, and equal ones in order.
+        Tasks with a higher priority start first, and those with equal priority start in order.
+        It is an integer, and 0 by default.
     labels
-        Only use engines that were started with all of these labels. A str is one label.
+        Tasks run only on engines that were started with all of these labels. A string counts as
+        one label.
     resources
-        Only use engines that were started with at least these amounts, such as ``{"gpu": 1}``.
-        A task does not reduce them, because an engine runs one task at a time.
+        Tasks run only on engines that were started with at least these amounts, such as
+        ``{"gpu": 1}``. A task does not use them up, because an engine runs one task at a time.
     cores
-        How many cores of its host a task gets. Other engines there stay idle for it, and its
-        thread pools and programs get this number; see `parallelz.cores`. None: its engine's.
+        Each task gets this many cores of its host, and other engines there stay idle to make
+        room. The task's thread pools and programs get this number; see `parallelz.cores`. By
+        default, a task has its engine's share of the cores.
     memory
-        How much memory a task reserves on its host: bytes, or a size such as ``"30GB"``.
+        Each task reserves this much memory on its host. Give a number of bytes, or a size such
+        as ``"30GB"``.
     max_running
-        How many tasks with this `label`, or without one of this function, may run at once, over
-        all clients. None: any number.
+        At most this many tasks with the view's `label` run at once, counting those of all
+        clients. Without a label, the limit applies to the tasks of the same function. By
+        default, there is no limit.
     """
 
     after: object = None
@@ -168,6 +187,15 @@ class LoadBalancedView(TypedView):
         """Submit one task per node. Each starts when its predecessors have succeeded.
 
         Either all tasks are submitted or none.
+
+        >>> from functools import partial
+        >>> graph = {"fetch": [], "fit": ["fetch"]}  # "fit" waits for "fetch"
+        >>> jobs = {"fetch": partial(pow, 2, 3), "fit": partial(pow, 3, 2)}
+        >>> results = rc.load_balanced_view().submit_graph(graph, jobs)
+        >>> results["fit"].get()
+        9
+
+        Guide: docs/scheduling.md#graphs
 
         Parameters
         ----------

@@ -51,11 +51,21 @@ __tracebackhide__ = is_parallelz_error
 @explaining(OF_VIEWS)
 @never_sent
 class DirectView(View):
-    """Chosen engines, which all run each call. It also works like a dict of their names.
+    """A view that runs each call on all of its engines. It is also a dict of their variables.
 
-    For a single id, results are plain values. For a list of ids, even with one id, they are
-    lists in the same order. ``"all"`` means the engines that exist at the time of a call. A
-    method that is given ``targets`` uses these engines instead of those of the view.
+    >>> dv = rc[:]
+    >>> dv["a"] = 5
+    >>> dv.apply_sync(lambda x: a * x, 2)
+    [10, 10]
+    >>> rc[0]["a"]  # a view of one engine gives a plain value
+    5
+
+    A view of a list of engines returns lists in the same order, even if that list has only one
+    engine. The targets ``"all"`` mean the engines that exist at the time of each call. If you
+    pass ``targets`` to a method, it uses those engines instead of the view's own. The calls and
+    maps are the methods of `View`.
+
+    Guide: docs/direct.md
     """
 
     _is_balanced = False
@@ -156,19 +166,40 @@ class DirectView(View):
         targets: Targets = None,
         persist: bool = False,
     ) -> ResultValue:
-        """Assign values to names in the namespaces of the engines.
+        """Assign values to variables on the engines.
+
+        >>> dv = rc[:]
+        >>> dv.push({"a": 2, "b": 3}, block=True)
+        [None, None]
+        >>> dv.apply_sync(lambda: a * b)
+        [6, 6]
+
+        For one variable, ``dv["a"] = 2`` does the same, and always waits.
+
+        Guide: docs/direct.md#variables
 
         Parameters
         ----------
         ns
-            Values by name. ``"a.b"`` sets an attribute of ``a``, and ``"x[3]"`` an item of
-            ``x``.
+            This dict has the value for each name. The name ``"a.b"`` sets an attribute of
+            ``a``, and ``"x[3]"`` sets an item of ``x``.
+        block
+            If True, this waits until the engines have the values. By default, the view's
+            `block` decides.
         track
-            Has no effect, because `AsyncResult.wait_for_send` always works.
+            This has no effect, because `AsyncResult.wait_for_send` always works.
+        targets
+            These engines get the values, instead of those of the view.
         persist
-            Also assign the values, as they are now, on each engine that joins later, before it
-            runs a task of this client. The client keeps a copy until you push the same names
-            with `persist` again, or `clear` all engines. See `Client.add_initializer`.
+            If True, each engine that joins later also gets the values, as they are now, before
+            it runs a task of this client. The client keeps a copy until you push the same names
+            with `persist` again, or `clear` all engines. See also `Client.add_initializer`.
+
+        Returns
+        -------
+        object
+            A call that blocks returns None for each engine. Otherwise it returns an
+            `AsyncResult`.
         """
         if not isinstance(ns, Mapping):
             raise TypeError(f"Must push a dict by name, not a {type(ns)}")
@@ -202,13 +233,34 @@ class DirectView(View):
         *,
         targets: Targets = None,
     ) -> ResultValue:
-        """Return the value of a name on each engine, or a list of values for several names.
+        """Return the values that variables have on the engines.
+
+        >>> dv = rc[:]
+        >>> ar = dv.push({"a": 2, "b": 3})
+        >>> dv.pull("a", block=True)
+        [2, 2]
+        >>> dv.pull(["a", "b"], block=True)
+        [[2, 3], [2, 3]]
+
+        For one variable, ``dv["a"]`` does the same, and always waits.
+
+        Guide: docs/direct.md#variables
 
         Parameters
         ----------
         names
-            A name, ``"a.b"``, ``"x[3]"``, or a list of these. If an engine lacks a name, this
-            raises a NameError.
+            Give a name, an expression such as ``"a.b"`` or ``"x[3]"``, or a list of these. If
+            an engine lacks a name, you get a NameError.
+        block
+            If True, this waits for the values. By default, the view's `block` decides.
+        targets
+            The values come from these engines, instead of those of the view.
+
+        Returns
+        -------
+        object
+            Each engine gives one value, or a list of values for a list of names. A call that
+            does not block returns an `AsyncResult` of them.
         """
         if not isinstance(names, str | list | tuple | set | frozenset):
             raise TypeError(f"give a name or a list of names, not {names!r}")
@@ -248,15 +300,41 @@ class DirectView(View):
     ) -> ResultValue:
         """Divide a sequence between the engines, and assign each part to a name there.
 
+        >>> dv = rc[:]
+        >>> ar = dv.scatter("part", [1, 2, 3, 4])
+        >>> dv["part"]
+        [[1, 2], [3, 4]]
+        >>> ar = dv.scatter("part", [1, 2, 3, 4], dist="r")
+        >>> dv["part"]
+        [[1, 3], [2, 4]]
+
+        Guide: docs/direct.md#scatter-and-gather
+
         Parameters
         ----------
+        key
+            Each engine gets its part in the variable with this name.
         seq
-            A sequence, or an array, which is divided along its first axis. Other iterables
+            The sequence to divide. An array is divided along its first axis. Other iterables
             become lists first, but dicts are refused.
         dist
-            ``"b"``: parts of neighbouring items. ``"r"``: the items are dealt out in turn.
+            With ``"b"``, each engine gets a block of neighbouring items. With ``"r"``, the
+            items are dealt out round-robin.
         flatten
-            Replace a part with a single item by that item.
+            If True, an engine whose part has only one item gets that item itself.
+        block
+            If True, this waits until the engines have their parts. By default, the view's
+            `block` decides.
+        track
+            This has no effect.
+        targets
+            These engines get the parts, instead of those of the view.
+
+        Returns
+        -------
+        object
+            A call that blocks returns None for each engine. Otherwise it returns an
+            `AsyncResult`.
         """
         view = self._at(targets)
         engine_ids = view._engine_ids()
@@ -285,12 +363,26 @@ class DirectView(View):
         *,
         targets: Targets = None,
     ) -> ResultValue:
-        """Join the values that a name has on the engines; see `scatter`.
+        """Join the values that a variable has on the engines. This is the reverse of `scatter`.
+
+        >>> dv = rc[:]
+        >>> ar = dv.scatter("part", [1, 2, 3, 4])
+        >>> ar = dv.execute("squares = [x * x for x in part]")
+        >>> dv.gather("squares", block=True)
+        [1, 4, 9, 16]
+
+        Guide: docs/direct.md#scatter-and-gather
 
         Parameters
         ----------
+        key
+            The name of the variable that holds each engine's part.
         dist
-            How the sequence was divided.
+            Pass the same value as to `scatter`, so that the items return to their order.
+        block
+            If True, this waits for the parts. By default, the view's `block` decides.
+        targets
+            The parts come from these engines, instead of those of the view.
 
         Returns
         -------
@@ -312,17 +404,27 @@ class DirectView(View):
         targets: Targets = None,
         block: bool | None = None,  # noqa: FBT001 - as users know it
     ) -> AsyncResult | None:
-        """Delete all names that users have assigned on the engines.
+        """Delete all variables that users have assigned on the engines.
 
-        The initializers of this client run again before its next task. Clearing all engines
-        also ends ``push(persist=True)``.
+        >>> dv = rc[:]
+        >>> dv["a"] = 2
+        >>> dv.clear()
+        >>> dv.apply_sync(lambda: "a" in globals())
+        [False, False]
+
+        The initializers of this client run again before its next task. If you clear all
+        engines, later engines no longer get the values of ``push(persist=True)``.
+
+        Guide: docs/direct.md#variables
 
         Parameters
         ----------
+        targets
+            These engines are cleared, instead of those of the view.
         block
-            False: return an AsyncResult, and clear each engine after its earlier calls.
-            Otherwise clear the engines before their waiting tasks run, and wait until that is
-            done.
+            By default, the engines are cleared before their waiting tasks run, and this waits
+            until that is done. If False, each engine is cleared after its earlier calls, and
+            this returns an `AsyncResult` at once.
         """
         connection, result = self._connection, None
         if block is False:
@@ -350,12 +452,21 @@ class DirectView(View):
         The engines use the same names, including those after ``as``. If the block raises an
         error, for example because a module is missing here, the engines import nothing.
 
+        >>> dv = rc[:]
+        >>> with dv.sync_imports(quiet=True):
+        ...     import statistics as stats
+        >>> ar = dv.execute("middle = stats.median([1, 2, 9])")
+        >>> dv["middle"]
+        [2, 2]
+
+        Guide: docs/direct.md#code-and-files
+
         Parameters
         ----------
         local
-            Must be True, because the block always imports the modules here, too.
+            This must be True, because the block always imports the modules here, too.
         quiet
-            Do not print the imports.
+            If True, the imports are not printed.
         """
         from parallelz.client.views.imports import recorded_imports
 

@@ -119,19 +119,26 @@ Owner = Any
 class View(ABC):
     """A set of engines, and options for the calls on them.
 
+    This is the base class of `LoadBalancedView` and `DirectView`, which you get from a
+    `Client`. Its methods work on both. You can set an option as an attribute, or for some calls
+    with `with_flags`.
+
+    Guide: docs/concepts.md#views
+
     Attributes
     ----------
     bound
-        Whether functions get the engine's namespace as their first argument.
+        If True, functions get the engine's namespace, a dict of its variables, as their first
+        argument.
     track
-        Has no effect, because `AsyncResult.sent` always works.
+        This has no effect, because `AsyncResult.sent` always works.
     label
-        A string that is stored with the tasks, also in the history. "": none.
+        This string is stored with the tasks, also in the history. By default, it is empty.
     tags
-        A small dictionary of strings and numbers that is stored with the tasks. Queries find
+        This small dictionary of strings and numbers is stored with the tasks. A query finds
         them with ``{"tags.NAME": value}``. Names consist of letters, digits, - and _.
     keep
-        Whether large results of engines on other hosts stay there until you call ``get``.
+        If True, large results of engines on other hosts stay there until you call ``get``.
     """
 
     bound: bool = False
@@ -250,7 +257,16 @@ class View(ABC):
         return self.block if block is None else block
 
     def set_flags(self, **flags: object) -> Self:
-        """Set several options by name. After an error, none is changed.
+        """Set several options by name, for all later calls, and return this view.
+
+        >>> lv = rc.load_balanced_view().set_flags(retries=2, label="fit")
+        >>> lv.retries
+        2
+
+        If one option is invalid, none is changed. `View` and `LoadBalancedView` list the
+        options.
+
+        Guide: docs/balanced.md#options
 
         Raises
         ------
@@ -265,14 +281,32 @@ class View(ABC):
         return self
 
     def temp_flags(self, **flags: object) -> AbstractContextManager[None]:
-        """Set options for a ``with`` block. This affects all threads."""
+        """Set options for a ``with`` block. This affects all threads that use the view.
+
+        >>> lv = rc.load_balanced_view()
+        >>> with lv.temp_flags(retries=2):
+        ...     lv.apply_sync(pow, 2, 10)
+        1024
+        >>> lv.retries
+        0
+
+        Guide: docs/balanced.md#options
+        """
         return TemporaryFlags(self, flags)
 
     def with_flags(self, **flags: object) -> Self:
-        """Return a copy of the view with other options. The history of both is shared.
+        """Return a copy of the view with other options. Both views share one `history`.
+
+        >>> lv = rc.load_balanced_view()
+        >>> lv.with_flags(retries=2, max_runtime=600).apply_sync(pow, 2, 10)
+        1024
+        >>> lv.retries  # the original view is unchanged
+        0
 
         Unlike `temp_flags`, this does not affect other threads. It raises the same errors as
         `set_flags`.
+
+        Guide: docs/balanced.md#options
         """
         return copy.copy(self).set_flags(**flags)
 
@@ -316,11 +350,20 @@ class View(ABC):
     def apply(self, f: UserFunction, /, *args: object, **kwargs: object) -> ResultValue:
         """Call ``f(*args, **kwargs)`` on the engines, with the options of the view.
 
+        >>> lv = rc.load_balanced_view()
+        >>> lv.apply(pow, 2, 10).get()
+        1024
+        >>> lv.block = True
+        >>> lv.apply(pow, 2, 10)
+        1024
+
+        Guide: docs/balanced.md#single-calls
+
         Returns
         -------
         object
-            The result (see `AsyncResult.get`) if `block` is True. Otherwise an AsyncResult,
-            without waiting.
+            If the view's `block` is True, this waits and returns the result, as `apply_sync`
+            does. Otherwise it returns an `AsyncResult` at once, as `apply_async` does.
         """
         result = self._submit(f, (BOUND if self.bound else PLAIN, args, kwargs))
         return result.get_or_cancel() if self.block else result
@@ -336,19 +379,55 @@ class View(ABC):
         return self.with_flags(**flags).apply(f, *args, **(kwargs or {}))
 
     def apply_async(self, f: UserFunction, /, *args: object, **kwargs: object) -> AsyncResult:
-        """Call ``f(*args, **kwargs)`` without waiting; ``get()`` of the result has its value.
+        """Call ``f(*args, **kwargs)`` on the engines, without waiting for the result.
 
-        A LoadBalancedView calls it on one free engine, and a DirectView on each of its engines.
-        All keywords go to `f`; set options such as ``retries`` with `with_flags`.
+        >>> ar = rc.load_balanced_view().apply_async(pow, 2, 10)
+        >>> ar.get()
+        1024
+
+        A `LoadBalancedView` calls the function on one free engine. A `DirectView` calls it on
+        each of its engines.
+
+        Guide: docs/balanced.md#single-calls
+
+        Parameters
+        ----------
+        f
+            The function to call. The global variables that it reads are sent with it.
+        *args, **kwargs
+            All of these go to `f`. To set an option such as ``retries``, use `with_flags`.
+
+        Returns
+        -------
+        AsyncResult
+            Its ``get()`` waits for the result and returns it.
         """
         return self._submit(f, (PLAIN, args, kwargs))
 
     def apply_sync(self, f: UserFunction, /, *args: object, **kwargs: object) -> ResultValue:
-        """Call ``f(*args, **kwargs)`` and return the result, or raise its error.
+        """Call ``f(*args, **kwargs)`` on the engines, and return the result or raise its error.
 
-        A LoadBalancedView calls it on one free engine. A DirectView calls it on each of its
-        engines, and returns a list. What it prints appears here, and Ctrl-C cancels it.
-        All keywords go to `f`; set options such as ``retries`` with `with_flags`.
+        >>> rc.load_balanced_view().apply_sync(pow, 2, 10)  # on one free engine
+        1024
+        >>> rc[:].apply_sync(pow, 2, 10)  # on each engine
+        [1024, 1024]
+
+        Whatever the function prints appears here. Ctrl-C cancels the call.
+
+        Guide: docs/balanced.md#single-calls
+
+        Parameters
+        ----------
+        f
+            The function to call. The global variables that it reads are sent with it.
+        *args, **kwargs
+            All of these go to `f`. To set an option such as ``retries``, use `with_flags`.
+
+        Returns
+        -------
+        object
+            This is the result of `f`. A `DirectView` of a list of engines returns a list, with
+            the result of each engine.
         """
         return self._submit(f, (PLAIN, args, kwargs)).get_or_cancel()
 
@@ -387,21 +466,34 @@ class View(ABC):
     ) -> AsyncResult:
         """Run code as an IPython cell in the namespace of the engines.
 
+        >>> dv = rc[:]
+        >>> ar = dv.execute("import math; root = math.sqrt(16)", block=True)
+        >>> dv["root"]
+        [4.0, 4.0]
+
+        Guide: docs/direct.md#code-and-files
+
         Parameters
         ----------
+        code
+            The statements to run. The variables that they assign stay on the engines.
+        block
+            If True, this waits until the code has run, and raises its errors. By default, the
+            view's `block` decides.
         silent
-            Do not keep the value of the last expression in the result or in ``Out``.
+            If True, the value of the last expression is kept neither in the result nor in
+            ``Out``.
         targets
-            Use these engines instead of those of the view.
+            These engines run the code, instead of those of the view.
         label, tags
-            Stored with the tasks. None: as in the view.
+            These are stored with the tasks. By default, they are those of the view.
 
         Returns
         -------
         AsyncResult
-            It has ``stdout``, ``outputs`` and so on. Its value shows the last expression and
-            the printed text. A blocking call waits for the end of the tasks and raises their
-            errors.
+            You get this even if the call blocks. Its ``stdout`` and ``outputs`` have what the
+            code has printed and displayed. Its value shows the last expression and the printed
+            text.
         """
         if not isinstance(code, str):
             raise TypeError(f"execute needs a string of code, not {code!r:.80}{_TO_CALL}")
@@ -418,7 +510,19 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
     ) -> AsyncResult:
-        """Run a Python file of this host in the namespace of the engines."""
+        """Run a Python file of this computer in the namespace of the engines.
+
+        >>> from pathlib import Path
+        >>> _ = Path("constants.py").write_text("g = 9.81")
+        >>> ar = rc[:].run("constants.py", block=True)
+        >>> rc[:]["g"]
+        [9.81, 9.81]
+
+        The client reads the file and sends its text, so the engines need no access to it. The
+        other parameters and the returned `AsyncResult` are those of `execute`.
+
+        Guide: docs/direct.md#code-and-files
+        """
         if callable(filename):
             raise TypeError(f"run needs the path of a file, not {filename!r:.80}{_TO_CALL}")
         path = Path(filename).expanduser()
@@ -452,9 +556,29 @@ class View(ABC):
     ) -> Actor:
         """Create ``factory(*args, **kwargs)`` on one engine, where it stays; return its handle.
 
-        This does not wait for the factory. If that raises an error, so does each call. The
-        engine is the one with the fewest actors, among those with the view's ``labels`` and
-        ``resources``. Flags such as ``retries`` and ``cache`` are refused.
+        >>> with rc.load_balanced_view().actor(list, [3, 1, 3]) as numbers:
+        ...     numbers.count(3).get()  # calls the method on the engine
+        2
+
+        This does not wait for the factory. If the factory raises an error, so does each call of
+        a method. The object goes to the engine with the fewest actors, among those that have
+        the view's ``labels`` and ``resources``. A view with options such as ``retries`` or
+        ``cache`` refuses to create actors.
+
+        Guide: docs/actors.md
+
+        Parameters
+        ----------
+        factory
+            This class or function creates the object.
+        *args, **kwargs
+            All of these go to `factory`.
+
+        Returns
+        -------
+        Actor
+            Calling a method of this handle calls that method of the object, and returns an
+            `AsyncResult`.
         """
         from parallelz.client.actors.creation import new_actor  # most programs have none
 
@@ -463,7 +587,15 @@ class View(ABC):
     def stream(self, f: Callable[..., object], /, *args: object, **kwargs: object) -> Stream:
         """Run the generator ``f(*args, **kwargs)`` on one engine; return an iterator over it.
 
-        It starts at once, and stays a few values ahead of you. The rules of `actor` apply.
+        >>> def countdown(start):
+        ...     yield from range(start, 0, -1)
+        >>> list(rc.load_balanced_view().stream(countdown, 3))
+        [3, 2, 1]
+
+        The generator starts at once, and stays a few values ahead of your loop. Its engine is
+        chosen as for `actor`, and the same options are refused.
+
+        Guide: docs/actors.md
         """
         from parallelz.client.actors.creation import new_stream
 
@@ -491,18 +623,31 @@ class View(ABC):
         track: object = None,
         **others: Never,
     ) -> AsyncMapResult:
-        """Call `f` on each item without waiting, and return an `AsyncMapResult`.
+        """Call `f` on each item, without waiting for the results.
 
-        Its ``get()`` returns the list of results, and iterating yields them as they arrive.
-        ``wait_interactive()`` shows a progress bar, and ``cancel()`` ends the map. The keywords
-        are those of `map_sync`, and:
+        >>> ar = rc.load_balanced_view().map_async(lambda x: x * x, range(5))
+        >>> ar.get()
+        [0, 1, 4, 9, 16]
+
+        The parameters that are not listed here mean the same as for `map_sync`.
+
+        Guide: docs/balanced.md#maps
 
         Parameters
         ----------
         ordered
-            Whether iterating over the result keeps the order of the input.
+            If False, iterating over the result yields the items as they finish, instead of in
+            the order of the input.
         keep
-            Leave large results on other hosts until you get them. None: as in the view.
+            If True, large results stay on the engines' hosts until you ask for them. By
+            default, the view's `keep` decides.
+
+        Returns
+        -------
+        AsyncMapResult
+            Its ``get()`` returns the list of results, and iterating over it yields them as they
+            arrive. Its ``wait_interactive()`` shows a progress bar, and ``cancel()`` ends the
+            map.
         """
 
         refuse("map_async", others)
@@ -632,10 +777,21 @@ class View(ABC):
     ) -> ResultValue:
         """Call `f` on each item: as `map_sync` does if `block` is true, else as `map_async`.
 
+        >>> rc.load_balanced_view().map(abs, [-1, -2, -3], block=True)
+        [1, 2, 3]
+
+        Guide: docs/balanced.md#maps
+
         Parameters
         ----------
         block
-            None: as in the view.
+            If True, this waits for the results. By default, the view's `block` decides, which
+            is False at first. `map_sync` and `map_async` describe the other parameters.
+
+        Returns
+        -------
+        list or AsyncMapResult
+            A map that blocks returns the list of results.
         """
         self._check_map("map", f, sequences, bound, strict, label, seed)
         view = self.marked(label, tags, seed=seed, cache=cache)
@@ -692,44 +848,72 @@ class View(ABC):
         track: object = None,
         **others: Never,
     ) -> list[ResultValue]:
-        """Call `f` on each item of a sequence, or on corresponding items of several.
+        """Call `f` on each item, wait, and return the list of results.
 
-        Return the list of results, in the order of the items. What the tasks print appears
-        as it arrives, and Ctrl-C cancels them. A keyword that is None is as in the view.
+        >>> lv = rc.load_balanced_view()
+        >>> lv.map_sync(lambda x: x * x, range(5))
+        [0, 1, 4, 9, 16]
+        >>> lv.map_sync(pow, [2, 3, 4], [5, 2, 1])  # one sequence for each argument
+        [32, 9, 4]
+
+        Whatever the tasks print appears as it arrives, and Ctrl-C cancels them. The map of a
+        `LoadBalancedView` also brings your program's changes to its own modules, such as
+        ``config.N = 5``; docs/concepts.md#what-a-map-sees-of-your-program has the limits. If
+        `seed`, `cache`, `label`, `tags` or `bound` is None, the view's option of that name
+        applies.
+
+        Guide: docs/balanced.md#maps
 
         Parameters
         ----------
+        f
+            The function to call for each item. The global variables that it reads are sent with
+            it.
+        *sequences
+            Pass one sequence for each argument of `f`, as for Python's own ``map``.
         progress
-            Show a progress bar.
+            If True, a progress bar is shown.
         return_exceptions
-            Return exceptions in place of results instead of raising them.
+            If True, the list has the exception in place of each result that has failed, and the
+            map does not raise it.
         fail_fast
-            Cancel all other items, including running ones, as soon as one has failed.
+            If True, the first failure cancels all other items, including running ones. By
+            default, the other items run to their end.
         seed
-            Give each item its own reproducible random numbers; see `parallelz.rng`.
+            With a seed, each item gets its own reproducible random numbers; see
+            `parallelz.rng`.
         cache
-            True, a directory or a `Cache`: keep each result on disk, and compute only the
-            missing ones. `chunksize` then has no effect.
+            With True, a directory or a `Cache`, the map keeps each result on disk, and computes
+            only the missing ones. `chunksize` then has no effect.
         save_as
-            A new name, under which all results stay on disk until you delete them; see
-            `parallelz.load`. Only for a LoadBalancedView. `chunksize` then has no effect.
+            All results stay on disk under this name until you delete them; see
+            `parallelz.load`. The name must be new, and the view must be a `LoadBalancedView`.
+            `chunksize` then has no effect.
         chunksize
-            Items per task. None: 1 in a LoadBalancedView. A DirectView always gives each engine
-            one part.
+            The number of items in each task. By default, a `LoadBalancedView` makes a task of
+            each item. A `DirectView` ignores this, and gives each engine one part of the input.
         strict
-            As in `zip`, for sequences of different lengths. True: raise ValueError. False: end
-            with the shortest. None: the same, with a warning if the lengths are known.
+            This decides what happens if the sequences differ in length. True raises ValueError,
+            as in `zip`. False stops at the end of the shortest sequence. None stops there too,
+            but warns you if the lengths are known.
         max_outstanding
-            Read the input as results arrive, with at most this many unfinished tasks, as `imap`
-            does. The first exception ends the map. None: submit all tasks at once.
+            With a number, the map reads its input as results arrive, and has at most this many
+            unfinished tasks, as `imap` does. The first exception then ends the map. By default,
+            all tasks are submitted at once.
         ordered
-            With `max_outstanding`, False returns the results in the order of their arrival.
+            If this is False and you pass `max_outstanding`, the list has the results in the
+            order of their arrival.
         label, tags
-            Stored with the tasks.
+            These are stored with the tasks, so that you can find them in the history.
         bound
-            Whether `f` gets the engine's namespace as its first argument.
+            If True, `f` gets the engine's namespace as its first argument.
         track
-            Has no effect, because `AsyncResult.wait_for_send` always works.
+            This has no effect, because `AsyncResult.wait_for_send` always works.
+
+        Returns
+        -------
+        list
+            The list has the result of `f` for each item, in the order of the input.
 
         Raises
         ------
@@ -782,25 +966,42 @@ class View(ABC):
     ) -> LazyMapIterator:
         """Call `f` on each item, and return an iterator over the results.
 
+        >>> import itertools
+        >>> lv = rc.load_balanced_view()
+        >>> with lv.imap(lambda x: x * x, itertools.count()) as squares:
+        ...     list(itertools.islice(squares, 4))
+        [0, 1, 4, 9]
+
+        Guide: docs/balanced.md#endless-input
+
         Parameters
         ----------
+        f
+            The function to call for each item.
         *sequences
-            These may be endless, because they are read while you take results, in this thread.
-        bound
-            None: as in the view.
+            Pass one sequence for each argument of `f`. They may be endless, because your own
+            thread reads them while you take results.
         chunksize
-            Items per task. None: 1. A DirectView gives tasks to its engines in turn.
+            The number of items in each task; by default one. A `DirectView` gives the tasks to
+            its engines in turn.
         ordered
-            Whether results keep the order of the input. Otherwise they come when they are
-            ready.
+            By default, the results come in the order of the input. If False, they come as they
+            finish.
         return_exceptions
-            Return exceptions in place of results instead of raising them.
+            If True, the iterator yields the exception of a failed item, instead of raising it.
         max_outstanding
-            How many tasks may be unfinished or have unread results. ``"auto"``: a few per
-            engine, and up to 64 while the items of a list, tuple, range or array take less than
-            a millisecond and have small results. 0: submit all tasks at once.
-        label, tags, seed, cache, strict
-            See `map_sync`.
+            At most this many tasks are unfinished or have results that you have not taken.
+            ``"auto"`` allows a few for each engine. It allows up to 64 if the input is a list,
+            tuple, range or array whose items take less than a millisecond and have small
+            results. With 0, all tasks are submitted at once.
+        bound, label, tags, seed, cache, strict
+            These mean the same as for `map_sync`.
+
+        Returns
+        -------
+        LazyMapIterator
+            The iterator yields the result for each item. Closing it, or leaving its ``with``
+            block, cancels the tasks that have not started.
         """
         from parallelz.client.maps.imap import Feed, LazyMapIterator, limit_of, submitter_of
         from parallelz.client.maps.passing import passed, watching_copies
@@ -876,15 +1077,34 @@ class View(ABC):
     ) -> R | AsyncResult:
         """Combine all items with `f`, as `functools.reduce` does.
 
-        Each engine combines neighbouring items. Their results are then combined, on the engines
-        while there are many, and the last few here. The order is kept, but `f` must be
-        associative, including `initial`. Results of tasks are combined as they come and where
-        they are, and an iterator is read in parts.
+        >>> import operator
+        >>> rc.load_balanced_view().reduce(operator.add, range(101))
+        5050
+
+        Each engine combines a run of neighbouring items. The engines then combine these partial
+        results, and your own process combines the last few.
+
+        Guide: docs/balanced.md#reducing
 
         Parameters
         ----------
+        f
+            This function combines two values into one. The order of the items is kept, but
+            their grouping is not. So `f` must be associative: ``f(f(a, b), c)`` must equal
+            ``f(a, f(b, c))``.
+        sequence
+            The items. An iterator is read in parts. If the items are results of tasks, they are
+            combined as they finish, on the hosts that have them.
+        *initial
+            You may pass one value that comes before the first item. `f` must be associative for
+            this value, too.
         block
-            False: return an AsyncResult, and do everything on the engines.
+            If False, this returns at once, and the engines do all the work.
+
+        Returns
+        -------
+        object
+            This is the combined value, or an `AsyncResult` of it if `block` is False.
 
         Raises
         ------
@@ -907,7 +1127,25 @@ class View(ABC):
         block: bool | None = None,  # noqa: FBT001 - as users know it
         **flags: object,
     ) -> Callable[[Callable[P, R]], RemoteFunction[P, R]]:
-        """Return a decorator that runs each call of a function with `apply` on this view."""
+        """Return a decorator that runs each call of a function with `apply` on this view.
+
+        >>> lv = rc.load_balanced_view()
+        >>> @lv.remote(block=True)
+        ... def double(x):
+        ...     return 2 * x
+        >>> double(21)
+        42
+
+        Guide: docs/balanced.md#decorators
+
+        Parameters
+        ----------
+        block
+            If True, each call waits and returns its result. If False, it returns an
+            `AsyncResult`. By default, the view's `block` at the time of the call decides.
+        **flags
+            These options of the view, such as ``retries=2``, apply to the function's calls.
+        """
         return remote(self, block, **flags)
 
     def parallel(
@@ -918,7 +1156,15 @@ class View(ABC):
     ) -> Callable[[Callable[..., R]], ParallelFunction[R]]:
         """Return a decorator that divides the arguments of each call between the engines.
 
-        See `parallelz.parallel` for its options.
+        >>> @rc[:].parallel(block=True)
+        ... def doubled(part):  # each engine gets a part of the list
+        ...     return [2 * x for x in part]
+        >>> doubled([1, 2, 3, 4])
+        [2, 4, 6, 8]
+
+        `parallelz.parallel` describes the parameters.
+
+        Guide: docs/balanced.md#decorators
         """
         return parallel(self, dist, block, **options)
 

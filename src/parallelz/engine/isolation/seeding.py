@@ -30,8 +30,24 @@ borrowed: list[_Generators] = []
 def rng() -> Generator:
     """Return the numpy generator of the running task, or of the running item of a map.
 
-    With ``seed=s``, item ``i`` gets ``default_rng(SeedSequence(s).spawn(n)[i])``. Without a
-    seed, and outside tasks, each process has one generator that draws fresh numbers.
+    >>> import parallelz
+    >>> def noisy(x):
+    ...     return x + parallelz.rng().normal()
+    >>> first = parallelz.map(noisy, range(4), seed=1, n=1)
+    >>> first == parallelz.map(noisy, range(4), seed=1, n=2)
+    True
+
+    With ``seed=s``, item ``i`` of ``n`` items gets
+    ``default_rng(SeedSequence(s).spawn(n)[i])``. So its numbers do not depend on which worker
+    runs it. Without a seed, and outside tasks, each process has one generator, which draws
+    different numbers in each run.
+
+    Guide: docs/functions.md#random-numbers
+
+    Returns
+    -------
+    numpy.random.Generator
+        All calls within one item return the same generator.
     """
     return borrowed[0].generator() if borrowed else _unseeded(os.getpid())
 

@@ -57,27 +57,43 @@ def using(
 ) -> _Using:
     """Run each `map` and `imap` of a ``with`` block on the same engines.
 
-    ::
+    >>> import parallelz
+    >>> values = [1, 2, 3]
+    >>> with parallelz.using(n=2):  # the engines start once, for all three maps
+    ...     for step in range(3):
+    ...         values = parallelz.map(lambda x: 2 * x, values)
+    >>> values
+    [8, 16, 24]
 
-        with parallelz.using(n=64, engines="slurm"):  # one wait in the queue
-            for generation in range(100):
-                scores = parallelz.map(score, population)
+    Use it if starting workers for each map takes too long. For example, a block of
+    ``using(n=64, engines="slurm")`` waits in the queue only once.
 
-    These engines are not forks of the program. Each map starts from the present globals of your
-    script, but what tasks leave in modules stays. The `n` of a map limits how many of its tasks
-    run at once, and an error cancels only these tasks. A map with `cluster_options` starts its
-    own workers.
+    The engines are new processes, not forks of your program. Each map sees the global variables
+    of your script as they are when that map begins. Whatever a task stores in a module stays
+    there for later maps. The `n` of a map limits how many of its tasks run at once, and an
+    error cancels only the tasks of its own map. A map that has `cluster_options` ignores the
+    block, and starts its own workers.
 
-    Blocks nest, and belong to their context, as `contextvars` do: a new thread is outside.
+    You can nest blocks, and the innermost one counts. A thread that you start in a block is
+    outside of it, because a block belongs to its context, as `contextvars` do.
+
+    Guide: docs/balanced.md#many-maps-on-the-same-engines
 
     Parameters
     ----------
-    client
-        A client or balanced view of a running cluster, which goes on after the block. The
-        options of a view are the defaults of the maps.
+    client : Client, LoadBalancedView or None
+        Pass a client or a balanced view to run the maps on its cluster, which keeps running
+        after the block. The options of a view become the defaults of the maps.
     **cluster_options
-        Instead, the arguments of a `Cluster` that runs during the block. Without any, those in
-        the variable ``PARALLELZ_MAP_OPTIONS``.
+        Without a client, the block starts a `Cluster` with these arguments, and stops it at the
+        end. If you pass none, they come from the environment variable
+        ``PARALLELZ_MAP_OPTIONS``.
+
+    Returns
+    -------
+    ContextManager
+        Use it in a ``with`` statement, or as the decorator of a function. The call alone starts
+        nothing.
     """
     return _Using(client, cluster_options)
 

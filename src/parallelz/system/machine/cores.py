@@ -47,8 +47,14 @@ JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "PE_HOSTFILE", "_COND
 def cores() -> int:
     """Return how many cores your code may use, for example as ``-j`` of a program.
 
-    In a task, and in the programs that it starts, that is its flag ``cores``, or else its
-    engine's share of the host. Anywhere else it is what this process may use.
+    >>> rc.load_balanced_view(cores=1).apply_sync(parallelz.cores)
+    1
+
+    In a task, and in the programs that the task starts, this is the task's option ``cores``. A
+    task without that option gets its engine's share of the host. Anywhere else, this is the
+    number of cores that the process may use.
+
+    Guide: docs/scheduling.md#cores-memory-and-licences
     """
     return _number(os.environ.get(CORES_VARIABLE, "")) or usable_core_count()
 
