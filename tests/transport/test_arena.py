@@ -61,7 +61,7 @@ def arena(directory: Path) -> Iterator[Arena]:
 
 
 def only(buffers: object) -> SharedBuffer:
-    """Return the one buffer that was placed."""
+    """Return the one buffer that was copied."""
     (buffer,) = buffers  # type: ignore[misc, attr-defined]
     assert isinstance(buffer, SharedBuffer)
     return buffer
@@ -78,8 +78,8 @@ def test_on_a_full_disk_half_of_the_rest_or_of_the_memory_is_used(
     monkeypatch.setattr("shutil.disk_usage", lambda _: (2**40, 2**40 - free, free))
     monkeypatch.setattr("parallelz.transport.arena.physical_bytes", lambda: physical)
     monkeypatch.setattr("parallelz.transport.arena.mount_of", lambda _: Mount("apfs"))
-    assert not isinstance(arena.place([bytes(6 * MIB)])[0], SharedBuffer)
-    assert only(arena.place([bytes(4 * MIB)])).nbytes == 4 * MIB
+    assert not isinstance(arena.copy_in([bytes(6 * MIB)])[0], SharedBuffer)
+    assert only(arena.copy_in([bytes(4 * MIB)])).nbytes == 4 * MIB
 
 
 def test_half_of_a_tmpfs_stays_free_even_if_it_is_larger_than_the_memory(
@@ -87,7 +87,7 @@ def test_half_of_a_tmpfs_stays_free_even_if_it_is_larger_than_the_memory(
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: (2**50, 2**49, 2**49))
     monkeypatch.setattr("parallelz.transport.arena.mount_of", lambda _: Mount("tmpfs"))
-    assert not isinstance(arena.place([bytes(4 * MIB)])[0], SharedBuffer)
+    assert not isinstance(arena.copy_in([bytes(4 * MIB)])[0], SharedBuffer)
 
 
 def test_appended_items_are_seen_where_a_mapping_is_a_snapshot(
@@ -106,56 +106,56 @@ def test_appended_items_are_seen_where_a_mapping_is_a_snapshot(
     assert view_of(second) == b"second"
 
 
-def test_what_was_placed_can_be_read_and_not_written(directory: Path, arena: Arena) -> None:
+def test_what_was_copied_in_can_be_read_and_not_written(directory: Path, arena: Arena) -> None:
     first, second = os.urandom(MIB), os.urandom(3 * MIB)
-    placed = arena.place([first, memoryview(second)])
+    copied = arena.copy_in([first, memoryview(second)])
     leases = Leases(directory)
-    read = [leases.take(each.ref) for each in placed if isinstance(each, SharedBuffer)]
+    read = [leases.take(each.ref) for each in copied if isinstance(each, SharedBuffer)]
     assert [bytes(view_of(each)) for each in read] == [first, second]
     assert all(view_of(each).readonly for each in read)
 
 
 def test_who_changes_what_it_reads_is_alone_with_that(directory: Path, arena: Arena) -> None:
-    placed = only(arena.place([b"a" * 2 * MIB]))
-    same, *apart = (Leases(directory).take(placed.ref) for _ in range(3))
+    copied = only(arena.copy_in([b"a" * 2 * MIB]))
+    same, *apart = (Leases(directory).take(copied.ref) for _ in range(3))
     one, other = (own_views_of([each], are_ours=True) for each in apart)
     again = own_views_of([same, same], are_ours=False)
     one[0][:1] = b"b"
     again[0][:1] = b"c"
-    assert bytes(other[0][:1]) == bytes(view_of(placed)[:1]) == bytes(view_of(same)[:1]) == b"a"
-    del placed, same, apart, other, again
-    arena.place([b"d" * 2 * MIB])
+    assert bytes(other[0][:1]) == bytes(view_of(copied)[:1]) == bytes(view_of(same)[:1]) == b"a"
+    del copied, same, apart, other, again
+    arena.copy_in([b"d" * 2 * MIB])
     assert bytes(one[0][:2]) == b"ba"
 
 
 def test_small_buffers_stay_where_they_are(arena: Arena) -> None:
     small = bytes(MIB)
-    assert arena.place([small]) == [small]
+    assert arena.copy_in([small]) == [small]
 
 
 def test_spare_segments_stay_idle_while_one_is_enough(arena: Arena) -> None:
     data = [bytes(2 * 1024 * 1024)]
-    burst = [arena.place(data) for _ in range(3)]
+    burst = [arena.copy_in(data) for _ in range(3)]
     burst.clear()
-    assert len({only(arena.place(data)).ref.segment for _ in range(6)}) == 1
+    assert len({only(arena.copy_in(data)).ref.segment for _ in range(6)}) == 1
 
 
 def test_what_is_read_is_not_written_over(directory: Path, arena: Arena) -> None:
-    placed = only(arena.place([b"a" * 2 * MIB]))
-    read = view_of(Leases(directory).take(placed.ref))
+    copied = only(arena.copy_in([b"a" * 2 * MIB]))
+    read = view_of(Leases(directory).take(copied.ref))
     part = read[10:20]
-    del placed, read
-    again = only(arena.place([b"b" * 2 * MIB]))
+    del copied, read
+    again = only(arena.copy_in([b"b" * 2 * MIB]))
     assert again.ref.segment == 1
     assert bytes(part) == b"a" * 10
 
 
 def test_what_nobody_needs_is_used_again(directory: Path, arena: Arena) -> None:
-    placed = only(arena.place([b"a" * 2 * MIB]))
-    read = Leases(directory).take(placed.ref)
-    del placed, read
+    copied = only(arena.copy_in([b"a" * 2 * MIB]))
+    read = Leases(directory).take(copied.ref)
+    del copied, read
     gc.collect()
-    again = only(arena.place([b"b" * 2 * MIB]))
+    again = only(arena.copy_in([b"b" * 2 * MIB]))
     assert again.ref.segment == 0
     assert bytes(view_of(Leases(directory).take(again.ref))[:3]) == b"bbb"
 
@@ -163,8 +163,8 @@ def test_what_nobody_needs_is_used_again(directory: Path, arena: Arena) -> None:
 def test_what_was_meant_before_is_not_taken_for_what_is_there_now(
     directory: Path, arena: Arena
 ) -> None:
-    old = only(arena.place([b"a" * 2 * MIB])).ref
-    new = only(arena.place([b"b" * 2 * MIB])).ref
+    old = only(arena.copy_in([b"a" * 2 * MIB])).ref
+    new = only(arena.copy_in([b"b" * 2 * MIB])).ref
     assert (new.segment, new.generation) == (old.segment, old.generation + 1)
     for stale in (Leases(directory).take(old), Leases(directory).hold(old)):
         with pytest.raises(SerializationError, match="reused for other data"):
@@ -172,8 +172,8 @@ def test_what_was_meant_before_is_not_taken_for_what_is_there_now(
 
 
 def test_who_passes_it_on_keeps_it_there(directory: Path, arena: Arena) -> None:
-    held = Leases(directory).hold(only(arena.place([b"a" * 2 * MIB])).ref)
-    arena.place([b"b" * 2 * MIB])
+    held = Leases(directory).hold(only(arena.copy_in([b"a" * 2 * MIB])).ref)
+    arena.copy_in([b"b" * 2 * MIB])
     assert bytes(view_of(Leases(directory).take(held.ref))[:3]) == b"aaa"
 
 
@@ -207,32 +207,32 @@ def files_left(count: int) -> Iterator[None]:
 def test_with_few_descriptors_left_buffers_are_copied(
     directory: Path, arena: Arena, left_count: int, how: str
 ) -> None:
-    placed = [only(arena.place([c * 2 * MIB])) for c in (b"a", b"b", b"c")]
+    copied = [only(arena.copy_in([c * 2 * MIB])) for c in (b"a", b"b", b"c")]
     read = getattr(Leases(directory), how)
     with files_left(left_count):
-        views = own_views_of([read(each.ref) for each in placed], are_ours=False)
-    del placed
-    assert only(arena.place([b"d" * 2 * MIB])).ref.segment < 3  # the copies hold nothing
+        views = own_views_of([read(each.ref) for each in copied], are_ours=False)
+    del copied
+    assert only(arena.copy_in([b"d" * 2 * MIB])).ref.segment < 3  # the copies hold nothing
     assert [bytes(view[-2:]) for view in views] == [b"aa", b"bb", b"cc"]
 
 
 def test_a_buffer_is_read_if_the_descriptors_ran_out_after_it_had_arrived(
     directory: Path, arena: Arena
 ) -> None:
-    buffer = Leases(directory).take(only(arena.place([b"a" * 2 * MIB])).ref)
+    buffer = Leases(directory).take(only(arena.copy_in([b"a" * 2 * MIB])).ref)
     with files_left(0):
         assert view_of(buffer) == own_views_of([buffer], are_ours=True)[0] == b"a" * 2 * MIB
 
 
 def test_the_controller_learns_that_it_must_try_again(directory: Path, arena: Arena) -> None:
-    placed = only(arena.place([b"a" * 2 * MIB]))
+    copied = only(arena.copy_in([b"a" * 2 * MIB]))
     with files_left(0), pytest.raises(BlockingIOError):
-        Leases(directory).hold(placed.ref)
+        Leases(directory).hold(copied.ref)
 
 
 def test_an_arena_leaves_descriptors_to_the_program(arena: Arena) -> None:
     with files_left(100):
-        kept = [arena.place([bytes(2 * MIB)]) for _ in range(3)]
+        kept = [arena.copy_in([bytes(2 * MIB)]) for _ in range(3)]
     assert [isinstance(b[0], SharedBuffer) for b in kept] == [True, False, False]
 
 
@@ -241,7 +241,7 @@ def test_at_the_limit_buffers_stay_where_they_are_and_it_is_said_once(
 ) -> None:
     arena = Arena(directory, ALICE, bytes_max=5 * MIB)
     with caplog.at_level(logging.WARNING):
-        kept = [arena.place([bytes(2 * MIB)]) for _ in range(4)]
+        kept = [arena.copy_in([bytes(2 * MIB)]) for _ in range(4)]
     arena.close()
     shared = [isinstance(buffers[0], SharedBuffer) for buffers in kept]
     assert shared == [True, True, False, False]
@@ -250,9 +250,9 @@ def test_at_the_limit_buffers_stay_where_they_are_and_it_is_said_once(
 
 def test_room_for_another_size_is_made_by_what_is_idle(directory: Path) -> None:
     arena = Arena(directory, ALICE, bytes_max=5 * MIB)
-    arena.place([bytes(2 * MIB)])
-    arena.place([bytes(2 * MIB)])
-    assert only(arena.place([bytes(4 * MIB)])).nbytes == 4 * MIB
+    arena.copy_in([bytes(2 * MIB)])
+    arena.copy_in([bytes(2 * MIB)])
+    assert only(arena.copy_in([bytes(4 * MIB)])).nbytes == 4 * MIB
     arena.close()
 
 
@@ -264,7 +264,7 @@ def test_so_many_at_once_and_no_more_and_it_is_said(
 ) -> None:
     monkeypatch.setattr("parallelz.transport.arena.SEGMENTS_COUNT_MAX", 2)
     with caplog.at_level(logging.WARNING):
-        kept = [arena.place([bytes(2 * MIB)]) for _ in range(3)]
+        kept = [arena.copy_in([bytes(2 * MIB)]) for _ in range(3)]
     assert [isinstance(b[0], SharedBuffer) for b in kept] == [True, True, False]
     assert "in use at once" in caplog.text
 
@@ -283,15 +283,15 @@ def test_closing_waits_for_who_is_writing(
 
     monkeypatch.setattr("parallelz.transport.arena.write_at", write_slowly)
     with ThreadPoolExecutor(2) as threads:
-        placing = threads.submit(arena.place, [b"x" * 2 * MIB])
+        copying = threads.submit(arena.copy_in, [b"x" * 2 * MIB])
         assert is_writing.wait(10)
         closing = threads.submit(arena.close)
         with pytest.raises(TimeoutError):
             closing.result(0.05)
         may_go_on.set()
-        placed = only(placing.result(10))
+        copied = only(copying.result(10))
         closing.result(10)
-    assert bytes(view_of(Leases(directory).take(placed.ref))[-1:]) == b"x"
+    assert bytes(view_of(Leases(directory).take(copied.ref))[-1:]) == b"x"
 
 
 def test_an_interrupt_before_writing_does_not_keep_it_from_closing(
@@ -303,22 +303,22 @@ def test_an_interrupt_before_writing_does_not_keep_it_from_closing(
     arena = Arena(directory, ALICE)
     monkeypatch.setattr("parallelz.transport.arena._Segment.write", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        arena.place([bytes(2 * MIB)])
+        arena.copy_in([bytes(2 * MIB)])
     arena.close()
 
 
 def test_a_destructor_that_sends_data_while_its_thread_does_so_uses_no_shared_memory(
     arena: Arena, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    placed: list[object] = []
+    copied: list[object] = []
 
     def collect() -> None:
-        placed.extend(arena.place([bytes(2 * MIB)]))
+        copied.extend(arena.copy_in([bytes(2 * MIB)]))
         arena.tick(1e9)
 
     monkeypatch.setattr(arena, "_collect", collect)
-    assert only(arena.place([bytes(2 * MIB)])).nbytes == 2 * MIB
-    assert placed == [bytes(2 * MIB)]
+    assert only(arena.copy_in([bytes(2 * MIB)])).nbytes == 2 * MIB
+    assert copied == [bytes(2 * MIB)]
 
 
 def test_a_full_file_system_is_no_failure(
@@ -330,9 +330,9 @@ def test_a_full_file_system_is_no_failure(
     buffer = bytes(2 * MIB)
     with monkeypatch.context() as patch:
         patch.setattr("parallelz.transport.arena.write_at", fail)
-        assert arena.place([buffer]) == [buffer]
+        assert arena.copy_in([buffer]) == [buffer]
     assert files(directory) == []
-    assert isinstance(arena.place([buffer])[0], SharedBuffer)
+    assert isinstance(arena.copy_in([buffer])[0], SharedBuffer)
 
 
 @pytest.mark.parametrize("left_count", [0, 1])
@@ -345,22 +345,22 @@ def test_an_arena_that_could_not_be_opened_at_once_is_not_removed(
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (next_fd + left_count, hard))
     try:
-        assert arena.place([buffer]) == [buffer]
+        assert arena.copy_in([buffer]) == [buffer]
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    placed = only(arena.place([buffer]))
+    copied = only(arena.copy_in([buffer]))
     sweeper = Sweeper(directory)
     sweeper.sweep()
     sweeper.sweep()
-    assert view_of(Leases(directory).take(placed.ref)) == buffer
+    assert view_of(Leases(directory).take(copied.ref)) == buffer
     sweeper.close()
 
 
 def test_a_file_that_somebody_removed_is_not_used_again(directory: Path, arena: Arena) -> None:
-    arena.place([bytes(2 * MIB)])
+    arena.copy_in([bytes(2 * MIB)])
     (directory / ALICE / "0").unlink()
-    placed = only(arena.place([b"x" * 2 * MIB]))
-    assert bytes(view_of(Leases(directory).take(placed.ref))[:1]) == b"x"
+    copied = only(arena.copy_in([b"x" * 2 * MIB]))
+    assert bytes(view_of(Leases(directory).take(copied.ref))[:1]) == b"x"
 
 
 def test_a_file_that_somebody_removed_gets_no_more_items(directory: Path, arena: Arena) -> None:
@@ -371,7 +371,7 @@ def test_a_file_that_somebody_removed_gets_no_more_items(directory: Path, arena:
 
 
 def test_memory_goes_back_to_the_system_after_a_while(directory: Path, arena: Arena) -> None:
-    buffer = only(arena.place([bytes(2 * MIB)]))
+    buffer = only(arena.copy_in([bytes(2 * MIB)]))
     now_s = 1e9
     arena.tick(now_s)
     assert files(directory) == ["0"]
@@ -382,7 +382,7 @@ def test_memory_goes_back_to_the_system_after_a_while(directory: Path, arena: Ar
 
 def test_closing_leaves_only_what_somebody_reads(directory: Path) -> None:
     arena = Arena(directory, ALICE)
-    unread, read = arena.place([bytes(2 * MIB)]), arena.place([bytes(3 * MIB)])
+    unread, read = arena.copy_in([bytes(2 * MIB)]), arena.copy_in([bytes(3 * MIB)])
     kept = Leases(directory).hold(only(read).ref)
     del unread, read
     arena.close()
@@ -395,7 +395,7 @@ def test_a_closed_pool_shares_nothing(directory: Path) -> None:
     arena.close()
     arena.close()
     buffer = bytes(2 * MIB)
-    assert arena.place([buffer]) == [buffer]
+    assert arena.copy_in([buffer]) == [buffer]
 
 
 # -- what is left by the dead -------------------------------------------------------------
@@ -405,9 +405,9 @@ import sys
 import tempfile
 from pathlib import Path
 from parallelz.transport.arena import Arena
-placed = Arena(Path(sys.argv[1]), "dead").place([b"x" * 2 * 2**20, b"y" * 2 * 2**20])
-more = Arena(Path(sys.argv[1]), "dead2").place([b"z" * 2 * 2**20])
-print(*(n for each in placed for n in (each.ref.segment, each.ref.offset)), flush=True)
+copied = Arena(Path(sys.argv[1]), "dead").copy_in([b"x" * 2 * 2**20, b"y" * 2 * 2**20])
+more = Arena(Path(sys.argv[1]), "dead2").copy_in([b"z" * 2 * 2**20])
+print(*(n for each in copied for n in (each.ref.segment, each.ref.offset)), flush=True)
 sys.stdin.read()
 """
 

@@ -368,12 +368,12 @@ class Engine:
         """
         result, buffers = outcome if self._kept is None else self._kept.stored(task, outcome)
         if buffers:
-            # Copy what `place` did not: the next task may change it before it is sent.
+            # Copy what `copy_in` did not: the next task may change it before it is sent.
             buffers = [
                 bytes(each)
                 if isinstance(each, memoryview) and not is_left_alone(each)
                 else each
-                for each in self._sharing.place(buffers)
+                for each in self._sharing.copy_in(buffers)
             ]
         if self._parent is not None:  # otherwise nobody would read it
             self._started.finish(number, result, buffers)

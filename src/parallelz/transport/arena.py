@@ -92,7 +92,7 @@ class _Segment:
         os.close(self.fd)
 
 
-class Placed:
+class HeldSegment:
     """Keeps the content of a segment; the segment is free when nothing refers to this."""
 
     __slots__ = ("_owner", "_released", "end", "generation", "segment")
@@ -173,7 +173,7 @@ class Arena:
         self._segments: dict[int, _Segment] = {}
         self._idle: list[_Segment] = []
         self._released: deque[_Segment] = deque()
-        self._packing: Placed | None = None  # the segment that gets the next packed item
+        self._packing: HeldSegment | None = None  # the segment that gets the next packed item
         self._packed = (0, 0)  # its generation and its end at the last `tick`
         self._packed_s = 0.0  # since when these are the same
         self._numbers = itertools.count()
@@ -192,7 +192,7 @@ class Arena:
         """About how many segments this process still needs."""
         return len(self._segments) - len(self._idle) - len(self._released)
 
-    def place(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+    def copy_in(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Copy buffers into shared memory if they are large enough and there is room.
 
         Returns
@@ -211,37 +211,37 @@ class Arena:
     def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
         """Append the items of a slice to a segment of many; return None if there is no room."""
         with self._lock:
-            if (placed := self.room_for(nbytes := sum(map(len, parts)))) is None:
+            if (held := self.room_for(nbytes := sum(map(len, parts)))) is None:
                 return None
-            if end := placed.append(parts):
-                return placed.buffer(end - nbytes, end)
+            if end := held.append(parts):
+                return held.buffer(end - nbytes, end)
         self._warn("it cannot be written")
         return None
 
-    def room_for(self, nbytes: int) -> Placed | None:
+    def room_for(self, nbytes: int) -> HeldSegment | None:
         """Return a segment to append to, for the only thread that does; None without room."""
         with self._lock:
-            placed = self._packing
-            if placed is None or not placed.segment.holds(placed.end + nbytes):
+            held = self._packing
+            if held is None or not held.segment.holds(held.end + nbytes):
                 try:
-                    placed = self._packing = self._begin(max(DATA_START + nbytes, PACKED_BYTES))
+                    held = self._packing = self._begin(max(DATA_START + nbytes, PACKED_BYTES))
                 except OSError as error:
                     self._warn(str(error))
                     return None
-                if placed is not None:
-                    placed.segment.is_packed = True
-            return placed
+                if held is not None:
+                    held.segment.is_packed = True
+            return held
 
     def _write(self, views: Sequence[memoryview], nbytes: int) -> list[SharedBuffer]:
         """Copy buffers that need `nbytes` into a segment; return [] if there is no room."""
         try:
             with self._lock:
-                placed = self._begin(DATA_START + nbytes)
-                if placed is None:
+                held = self._begin(DATA_START + nbytes)
+                if held is None:
                     return []
                 self._writers.add(threading.get_ident())
             try:  # without the lock, because this may take long; the file stays open
-                offsets = placed.segment.write(DATA_START, views)
+                offsets = held.segment.write(DATA_START, views)
             finally:
                 with self._lock:
                     self._writers.discard(threading.get_ident())
@@ -251,9 +251,9 @@ class Arena:
             self._warn(str(error))
             return []
         spans = zip(offsets, views, strict=True)
-        return [placed.buffer(offset, offset + view.nbytes) for offset, view in spans]
+        return [held.buffer(offset, offset + view.nbytes) for offset, view in spans]
 
-    def _begin(self, nbytes: int) -> Placed | None:
+    def _begin(self, nbytes: int) -> HeldSegment | None:
         """Return an empty segment that holds `nbytes`, or None if there is no room."""
         if self._is_changing:  # a destructor interrupts this thread and sends data
             return None
@@ -270,7 +270,7 @@ class Arena:
         except BaseException:
             self._drop(segment)
             raise
-        return Placed(self._session_id, segment, generation, self._released)
+        return HeldSegment(self._session_id, segment, generation, self._released)
 
     def _take(self, nbytes: int) -> _Segment | None:
         """Return a locked segment that holds `nbytes`, or None if there is no room."""

@@ -212,7 +212,7 @@ class Connection:
         self._copies = Copies()
         self.engine_names = EngineNames(partial(getattr, self.ledger, "engines"))
         self.linter = Linter(self.engine_names)
-        self.definitions = Definitions(self._sharing.place, self.session_id, self.linter)
+        self.definitions = Definitions(self._sharing.copy_in, self.session_id, self.linter)
         self.initializers = self.definitions.initializers
         self._seen = Seen(self.ledger)
         self._start_pump(self._link("bulk"), self._link("control"))
@@ -368,7 +368,9 @@ class Connection:
             definition, payload, found = self._pickled(function, definition, call)
             nbytes = payload.nbytes
             packed = self._packed(payload) if payload.buffers and found is None else None
-            data, buffers = self._placed(payload) if packed is None else (packed, NO_BUFFERS)
+            data, buffers = (
+                self._with_copied_buffers(payload) if packed is None else (packed, NO_BUFFERS)
+            )
             if found is not None:
                 options = with_inputs(options, found)
             self.linter.check_calls(definition.name, [call], function=original_of(function))
@@ -439,7 +441,7 @@ class Connection:
             return PreparedTask(definition, Payload(simple, ()), None)
         self.definitions.versions.note_arguments(definition.name, call)
         task = self._pickled(function, definition, call, is_direct=is_direct)
-        return task._replace(payload=self._placed(task.payload))
+        return task._replace(payload=self._with_copied_buffers(task.payload))
 
     def _pickled(
         self, function: Function, definition: Definition, call: Call, *, is_direct: bool = False
@@ -471,11 +473,11 @@ class Connection:
         parts = as_item(payload)
         return self._sharing.pack(parts) if sum(map(len, parts)) <= ITEM_BYTES_MAX else None
 
-    def _placed(self, payload: Payload) -> Payload:
+    def _with_copied_buffers(self, payload: Payload) -> Payload:
         """Copy the buffers of a payload, if possible into shared memory."""
         if not payload.buffers:
             return payload
-        return Payload(payload.data, self._copies.of(self._sharing.place(payload.buffers)))
+        return Payload(payload.data, self._copies.of(self._sharing.copy_in(payload.buffers)))
 
     def _dumped(
         self,
@@ -503,7 +505,7 @@ class Connection:
             except SerializationError as error:
                 error.call_index = first_index + count - 1
                 raise
-            made.append(PreparedTask(called, self._placed(payload), found))
+            made.append(PreparedTask(called, self._with_copied_buffers(payload), found))
             nbytes += payload.nbytes
             if count == len(calls):
                 self.definitions.versions.note_arguments(definition.name, call)

@@ -50,7 +50,7 @@ from parallelz.protocol.slices import (
 from parallelz.system.calls import write_parts
 from parallelz.system.files import read_at, write_at
 from parallelz.system.memory.memory_files import free_from, new_memory_file, reserve
-from parallelz.transport.arena import Placed
+from parallelz.transport.arena import HeldSegment
 
 CHUNK_BYTES = 1024 * 1024  # the memory for results is divided into chunks
 CHUNKS_COUNT = 256
@@ -128,7 +128,7 @@ class Series:
         The codes if they are tuples of numbers, which then are rows, and need no cells.
     is_large
         Whether the pickles travel as a frame.
-    placed
+    segment
         The segment that has the pickles. None: they follow the entry in the log.
     start
         The position of the first pickle.
@@ -141,7 +141,7 @@ class Series:
     code: Code | None = None
     row: str = ""
     is_large: bool = False
-    placed: Placed | None = None
+    segment: HeldSegment | None = None
     start: int = 0
 
 
@@ -306,14 +306,14 @@ class CrashLog:
             Up to which position the caller may `write` pickles, which is faster than `append`.
         """
         self._end_series()
-        placed, head = series.placed, series.row.encode() or series.head
+        segment, head = series.segment, series.row.encode() or series.head
         code = _ROW_CODE if series.row else (series.code or "").encode() or _NO_CODE
-        ref = b"" if placed is None else encode(placed.buffer(placed.end, placed.end).ref)
+        ref = b"" if segment is None else encode(segment.buffer(segment.end, segment.end).ref)
         fields = (-series.first, series.run, series.started_s, len(head), len(ref), code)
         place = self._add_entry(_SERIES.pack(*fields) + head + ref, 0 if ref else nbytes)
         slot = slot_of(series.first)
         self._places[slot : slot + count] = memoryview(array("q", [place]) * count)
-        series.start = self._position if placed is None else placed.end
+        series.start = self._position if segment is None else segment.end
         if series.is_large or self._position > self._mapped_end:
             return 0
         self._memory.seek(self._position + (nbytes if series.row else 0))
@@ -371,8 +371,8 @@ class CrashLog:
             rows = self._memory[start : start + width * len(cells)]
             return *times, Numbers(series.row, rows, "result tuple")
         data: Buffer
-        if series.placed is not None:
-            data = series.placed.buffer(start, cells[-1])
+        if series.segment is not None:
+            data = series.segment.buffer(start, cells[-1])
         else:
             data = read_at(self.fd, cells[-1] - start, start)
             data = memoryview(data) if series.is_large else data

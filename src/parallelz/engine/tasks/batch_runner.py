@@ -41,7 +41,7 @@ from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, num
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
-from parallelz.transport.arena import Placed
+from parallelz.transport.arena import HeldSegment
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
 RELOADED_COUNT = 4  # of the first calls that are loaded again
@@ -125,7 +125,7 @@ class BatchRunner:
         runner: Runner,
         started: CrashLog,
         results: Results,
-        room_for: Callable[[int], Placed | None] = lambda nbytes: None,
+        room_for: Callable[[int], HeldSegment | None] = lambda nbytes: None,
         kept: KeptResults | None = None,
     ) -> None:
         self._kept = kept
@@ -390,7 +390,7 @@ class BatchRunner:
         self._results.begin(LoggedResults(log, series, batch.session_id, numbers, self._pack))
         if nbytes >= PACKED_BYTES_MIN or parts is data:
             series.is_large = self._results.hold_buffers = True
-            series.placed = self._room_for(nbytes)
+            series.segment = self._room_for(nbytes)
         limit = log.begin(series, len(numbers), nbytes + 2 * PACKED_BYTES_MIN)
         cells, slot = log.cells[series.code or "q"], slot_of(number)
         writing = partial(_Writing, head, kind, cells)
@@ -400,21 +400,21 @@ class BatchRunner:
         if limit:
             cells[slot] = series.start + log.write(parts[0])
             return writing(_no_room, cells[slot], limit - PACKED_BYTES_MIN)
-        if series.placed is not None and (end := series.placed.append(parts)):
+        if series.segment is not None and (end := series.segment.append(parts)):
             cells[slot] = end
-            return writing(series.placed.append)
-        if series.placed is not None:  # the shared memory is full after all
-            series.placed = None
+            return writing(series.segment.append)
+        if series.segment is not None:  # the shared memory is full after all
+            series.segment = None
             log.begin(series, len(numbers), nbytes)
         series.is_large, cells[slot] = True, log.append(parts)
         return writing(log.append)
 
     def _pack(self, data: bytes) -> Buffer | None:
-        placed = self._room_for(len(data))
-        if placed is None or not (end := placed.append(data)):
+        segment = self._room_for(len(data))
+        if segment is None or not (end := segment.append(data)):
             return None
         self._results.hold_buffers = True
-        return placed.buffer(end - len(data), end)
+        return segment.buffer(end - len(data), end)
 
     def _quick_calls(self, batch: QueuedBatch, place: int) -> tuple[Any, Iterator[Loaded]]:
         """Return the function if it can be called directly, and the calls from `place` on."""

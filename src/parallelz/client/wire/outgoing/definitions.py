@@ -122,7 +122,7 @@ class Definitions:
 
     Parameters
     ----------
-    place
+    copy_in
         Copies buffers into shared memory if possible.
     owner
         Distinguishes this client from others that use the same engines.
@@ -150,7 +150,7 @@ class Definitions:
 
     def __init__(
         self,
-        place: Callable[[Sequence[Buffer]], Sequence[Buffer]],
+        copy_in: Callable[[Sequence[Buffer]], Sequence[Buffer]],
         owner: str = "",
         linter: Linter | None = None,
     ) -> None:
@@ -167,7 +167,7 @@ class Definitions:
         self.variables = self._cache.variables
         # Reentrant, because pickling runs the user's code, which may submit tasks.
         self._cache_lock = threading.RLock()
-        self._place = place
+        self._copy_in = copy_in
         self._with_classes: LRU[tuple[Digest, ...], Definition] = LRU(DEFINITIONS_MAX)
         self._sent = SentDefinitions(on_drop=self._drop)
         self._resent: dict[Digest, tuple[Definition]] = {}
@@ -334,9 +334,9 @@ class Definitions:
         if kept is None:
             data = definition.payload
             if data.buffers:  # the user may change them before they are sent
-                placed = self._place(data.buffers)
+                shared = self._copy_in(data.buffers)
                 copies = [
-                    k if isinstance(k, SharedBuffer) else bytes(view_of(k)) for k in placed
+                    k if isinstance(k, SharedBuffer) else bytes(view_of(k)) for k in shared
                 ]
                 data = Payload(data.data, copies)
             parts = tuple(map(self.keep, definition.parts))
