@@ -101,7 +101,7 @@ _HOMES = {
     "use_cloudpickle": "parallelz.serialize.reducers.dill_fallback",
     "use_dill": "parallelz.serialize.reducers.dill_fallback",
     "use_pickle": "parallelz.serialize.reducers.dill_fallback",
-    "using": "parallelz.parallel_map.places.block",
+    "using": "parallelz.parallel_map.providers.block",
     "validate_graph": "parallelz.client.interop.dag",
 }
 """The module of each name that is imported on first use."""

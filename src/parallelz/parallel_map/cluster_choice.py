@@ -10,12 +10,12 @@ from typing import NoReturn
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.cluster.for_pools import runs_this_python_in_jobs
 from parallelz.options.map_mode import LOOP_MODE
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.lost_forks import LostForks
 from parallelz.parallel_map.open_blocks import Block
-from parallelz.parallel_map.placement import Placement
-from parallelz.parallel_map.places.forked_cluster import forked_workers
-from parallelz.parallel_map.places.kept_cluster import keeper, kept_workers
-from parallelz.parallel_map.places.new_cluster import new_workers
+from parallelz.parallel_map.providers.forked_cluster import forked_workers
+from parallelz.parallel_map.providers.kept_cluster import keeper, kept_workers
+from parallelz.parallel_map.providers.new_cluster import new_workers
 from parallelz.parallel_map.start_notice import start_notice
 from parallelz.parallel_map.workers import Workers
 from parallelz.pitfalls.linter import check_open_files
@@ -32,8 +32,8 @@ class CacheMiss(Exception):
 class ClusterChoice:
     """Starts or finds the engines for one map."""
 
-    def __init__(self, placement: Placement) -> None:
-        self._placement = placement
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
         self.lost_forks = LostForks()
 
     @contextmanager
@@ -44,18 +44,18 @@ class ClusterChoice:
             ready_s = time.monotonic()
             yield workers._replace(view=self._with_options(workers.view))
             work_s = time.monotonic() - ready_s
-        if self._placement.block is None:
+        if self._destination.block is None:
             start_notice.note_map(time.monotonic() - began_s, work_s)
 
     def may_spare_jobs(self) -> bool:
         """Return whether to try the cache with `no_workers` first."""
         if (
-            self._placement.block
-            or self._placement.is_local
-            or not self._placement.call.flags.get("cache")
+            self._destination.block
+            or self._destination.is_local
+            or not self._destination.call.flags.get("cache")
         ):
             return False
-        with OwnCluster(self._placement.options) as own:
+        with OwnCluster(self._destination.options) as own:
             return runs_this_python_in_jobs(own.cluster)
 
     @contextmanager
@@ -68,45 +68,45 @@ class ClusterChoice:
                 yield Workers(self._with_options(_CacheOnlyView(client, None)))
 
     def _with_options(self, view: LoadBalancedView) -> LoadBalancedView:
-        view = view.with_flags(**self._placement.call.given_flags)
+        view = view.with_flags(**self._destination.call.given_flags)
         mode = LOOP_MODE._replace(
-            copies=bool(self._placement.call.copy), fresh_workers=view._mode.fresh_workers
+            copies=bool(self._destination.call.copy), fresh_workers=view._mode.fresh_workers
         )
         forbids_retries = vars(view).get("retries") == 0  # the default is not in `vars`
-        if view._cache is not None and not (self._placement.is_local or forbids_retries):
+        if view._cache is not None and not (self._destination.is_local or forbids_retries):
             mode = mode._replace(host_retries=HOST_RETRIES)
         return view._with_mode(mode)
 
     def _start(self, started: ExitStack) -> AbstractContextManager[Workers]:
-        if self._placement.block is not None:
-            check_open_files(self._placement.call.f, None)
+        if self._destination.block is not None:
+            check_open_files(self._destination.call.f, None)
             # The program cannot undo what tasks did: its ``memo.clear()`` changes nothing here.
-            self._placement.block.workers.connection.definitions.reset_written()
-            return nullcontext(self._limited(self._placement.block))
-        own = started.enter_context(OwnCluster(self._placement.options))
+            self._destination.block.workers.connection.definitions.reset_written()
+            return nullcontext(self._limited(self._destination.block))
+        own = started.enter_context(OwnCluster(self._destination.options))
         if may_fork(
             own.cluster,
-            self._placement.call.context,
+            self._destination.call.context,
             is_expected=False,
             blame=self.lost_forks.blame,
-            find_library=lambda: self._placement.threaded_library,
+            find_library=lambda: self._destination.threaded_library,
         ):
-            return forked_workers(self._placement.call, own, started)
-        check_open_files(self._placement.call.f, None)
-        if self._placement.is_local and keeper.wants(self._placement.options):
+            return forked_workers(self._destination.call, own, started)
+        check_open_files(self._destination.call.f, None)
+        if self._destination.is_local and keeper.wants(self._destination.options):
             started.close()
-            return kept_workers(self._placement.options, self._placement.n)
-        return new_workers(own, started, self._placement.options, self._placement.count)
+            return kept_workers(self._destination.options, self._destination.n)
+        return new_workers(own, started, self._destination.options, self._destination.count)
 
     def _limited(self, block: Block) -> Workers:
         view = block.workers.view
         n = (
-            self._placement.n
-            if self._placement.n > 0
-            else max(len(view) + 1 + self._placement.n, 1)
+            self._destination.n
+            if self._destination.n > 0
+            else max(len(view) + 1 + self._destination.n, 1)
         )
-        if self._placement.n == -1 or n >= min(
-            block.size_max, self._placement.count, view.max_running or n + 1
+        if self._destination.n == -1 or n >= min(
+            block.size_max, self._destination.count, view.max_running or n + 1
         ):
             return block.workers
         return block.workers._replace(view=view.with_flags(max_running=n))

@@ -31,9 +31,9 @@ from parallelz.client.maps.seeds import Seed
 from parallelz.client.wire.outgoing.slicing import known_count
 from parallelz.errors import ParallelzError, is_parallelz_error
 from parallelz.parallel_map.cluster_choice import ClusterChoice
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import MapCall, RareOptions
 from parallelz.parallel_map.map_errors import end_map
-from parallelz.parallel_map.placement import Placement
 from parallelz.parallel_map.workers import Workers
 from parallelz.pitfalls.linter import check_results
 from parallelz.serialize.exceptions import take_earlier_values
@@ -243,7 +243,7 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return
     last: list[object] = []  # `zip` never asks further, so the workers end before it comes
-    choice = ClusterChoice(Placement(call, count))
+    choice = ClusterChoice(Destination(call, count))
     with choice.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
         results = workers.view.imap(

@@ -14,7 +14,7 @@ from parallelz.client.results.parts import kind_of
 from parallelz.client.views.flags import checked_label, flags_of, options_of
 from parallelz.errors import ParallelzError
 from parallelz.options.values import integer_of
-from parallelz.parallel_map.place_options import without_negative_n
+from parallelz.parallel_map.destination_options import without_negative_n
 from parallelz.pool.start_methods import check_context
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.protocol.tags import TagValue

@@ -8,29 +8,31 @@ from typing import cast
 from parallelz.client.results.failure_table import add_item_note
 from parallelz.errors import EngineError, is_parallelz_error
 from parallelz.parallel_map.cluster_choice import CacheMiss, ClusterChoice
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.map_errors import end_map
-from parallelz.parallel_map.placement import Placement
 from parallelz.parallel_map.workers import Workers
 from parallelz.serialize.mutable_members import of_classes
 
 __tracebackhide__ = is_parallelz_error
 
 
-def run(placement: Placement, results: MapResults) -> None:
+def run(destination: Destination, results: MapResults) -> None:
     """Run a map, and put what it gives into `results`."""
-    choice = ClusterChoice(placement)
+    choice = ClusterChoice(destination)
     if choice.may_spare_jobs():
         with suppress(CacheMiss):
-            _run_on(choice.no_workers(), placement.call, results)
+            _run_on(choice.no_workers(), destination.call, results)
             return
-    _run_on(choice.workers(), placement.call, results)
+    _run_on(choice.workers(), destination.call, results)
     choice.lost_forks.explain(results.values)
 
 
-def _run_on(place: AbstractContextManager[Workers], call: MapCall, results: MapResults) -> None:
-    with place as workers:
+def _run_on(
+    provider: AbstractContextManager[Workers], call: MapCall, results: MapResults
+) -> None:
+    with provider as workers:
         workers.check(call.f, call.sequences)
         result = workers.view.map_async(
             call.f,

@@ -27,9 +27,9 @@ from parallelz.client.maps.seeds import Seed
 from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
 from parallelz.parallel_map.bare.choice import why_not_bare
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults, add_results
 from parallelz.parallel_map.map_call import MapCall, RareOptions
-from parallelz.parallel_map.placement import Placement
 from parallelz.pitfalls.linter import check_results, watching_variables
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.functions.cache import name_of
@@ -261,14 +261,14 @@ def map(
     items = _read(f, sequences, is_strict=bool(strict))
     if not (count := len(items[0])):
         return []
-    placement = Placement(call._replace(sequences=items), count)
+    destination = Destination(call._replace(sequences=items), count)
     results = MapResults()
     try:
-        _run(placement, results)
+        _run(destination, results)
         if check_count:
             from parallelz.parallel_map.checking import Check  # most maps do not need it
 
-            Check(placement.call, check_count, results.streams, results.cached).run(
+            Check(destination.call, check_count, results.streams, results.cached).run(
                 results.values
             )
     except BaseException as error:
@@ -293,27 +293,27 @@ def _check_count(check: object, call: MapCall) -> int:
     return count
 
 
-def _run(placement: Placement, results: MapResults) -> None:
+def _run(destination: Destination, results: MapResults) -> None:
     """Choose one of the two back ends, and import only that one."""
-    reason = why_not_bare(placement)
-    if not reason and (library := placement.threaded_library):
+    reason = why_not_bare(destination)
+    if not reason and (library := destination.threaded_library):
         reason = f"{library} runs threads"
     if not reason:
         from parallelz.parallel_map.bare.task_data import NeedsCluster
-        from parallelz.parallel_map.places import bare_forks
+        from parallelz.parallel_map.providers import bare_forks
 
         try:
-            bare_forks.run(placement.call, placement.options["n"], results)
+            bare_forks.run(destination.call, destination.options["n"], results)
         except NeedsCluster as refusal:
             reason = str(refusal)
         else:
             return
     logger.debug(
-        "the map of %s runs on a cluster, because %s", name_of(placement.call.f), reason
+        "the map of %s runs on a cluster, because %s", name_of(destination.call.f), reason
     )
     from parallelz.parallel_map import on_cluster
 
-    on_cluster.run(placement, results)
+    on_cluster.run(destination, results)
 
 
 def _read(

@@ -16,8 +16,8 @@ import psutil
 import pytest
 
 import parallelz
-from parallelz.parallel_map import placement
-from parallelz.parallel_map.places import kept_cluster
+from parallelz.parallel_map import destination
+from parallelz.parallel_map.providers import kept_cluster
 from parallelz.transport import task_cluster
 
 pytestmark = pytest.mark.process
@@ -174,7 +174,7 @@ def test_the_variable_decides_for_the_program_but_not_for_its_tasks(monkeypatch)
         return os.getpid(), parallelz.cores()
 
     def options(_):
-        return placement.default_cluster_options()
+        return destination.default_cluster_options()
 
     monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", '{"n": 1, "threads": 7}')
     assert [count for _, count in {*quiet_map(threads, range(50), n=3)}] == [7]

@@ -10,8 +10,8 @@ import os
 import sys
 from collections.abc import Iterable
 
+from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import PLAIN_FLAGS
-from parallelz.parallel_map.placement import Placement
 from parallelz.pool.start_methods import is_kernel_or_engine, wants_forks
 from parallelz.serialize.by_value.walk import functions_in, used_by
 from parallelz.serialize.bytecode import facts_of
@@ -36,12 +36,12 @@ _CLUSTER_WORDS = {
 _THREADED_LIBRARIES = ("polars", "jax", "tensorflow", "duckdb")
 
 
-def why_not_bare(placement: Placement) -> str:
+def why_not_bare(destination: Destination) -> str:
     """Return why a map needs a cluster, as far as that shows without a look at its data."""
-    call = placement.call
-    if placement.block is not None:
+    call = destination.call
+    if destination.block is not None:
         return "it is in a block of `using`"
-    if call.cluster_options is not None or placement.options.keys() != {"n"}:
+    if call.cluster_options is not None or destination.options.keys() != {"n"}:
         return "it has cluster options"
     if flags := call.given_flags.keys() - PLAIN_FLAGS:
         return f"it has the option {min(flags)}"
@@ -51,7 +51,7 @@ def why_not_bare(placement: Placement) -> str:
         return "bare forks are switched off"
     if has_file_size_limit():
         return "the size of files is limited"
-    if FILES_PER_WORKER * placement.options["n"] + OTHER_FILES_COUNT > open_files_max():
+    if FILES_PER_WORKER * destination.options["n"] + OTHER_FILES_COUNT > open_files_max():
         return "the program may not open enough files"
     # Tasks return tables of polars, and one crashes. Unpickling has started polars' threads by
     # then, so the program could no longer fork a new worker. A supervisor can.

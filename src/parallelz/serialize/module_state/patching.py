@@ -55,7 +55,7 @@ class ModuleState:
         self.patch: Patch | None = None
         self.objection = ""
         self.tell_client: Callable[[str], object] = print
-        self._placed: dict[str, tuple[Digest, list[_Written]]] = {}  # by module
+        self._applied: dict[str, tuple[Digest, list[_Written]]] = {}  # by module
         self._loaded: dict[Digest, list[tuple[object, Edit]]] = {}
         self._loading: set[str] = set()
         self._compared: set[str] = set()
@@ -114,7 +114,7 @@ class ModuleState:
 
     def _leave(self) -> None:
         hook.watchers.clear()
-        for name in [*self._placed]:
+        for name in [*self._applied]:
             self._undo(name)
         # Those of modules that are not in place now may return with a later task.
         current = {*snapshots.current().values()}
@@ -164,12 +164,12 @@ class ModuleState:
         ready = [k for k in wanted if k not in self._loading and snapshots.snapshot_of(k)]
         for name in ready:  # first, because this may import modules, and so come back here
             self._load(name, wanted[name], patch)
-        for name, (digest, _) in [*self._placed.items()]:
+        for name, (digest, _) in [*self._applied.items()]:
             if digest != wanted.get(name):
                 self._undo(name)
         for name in ready:
-            if name not in self._placed:
-                self._place(name, wanted[name])
+            if name not in self._applied:
+                self._apply(name, wanted[name])
         if not (importing or self._loading):
             for name in sorted((patch.expected.keys() & sys.modules) - self._compared):
                 self._compare(name, patch)
@@ -191,9 +191,9 @@ class ModuleState:
         finally:
             self._loading.discard(name)
 
-    def _place(self, name: str, digest: Digest) -> None:
+    def _apply(self, name: str, digest: Digest) -> None:
         written: list[_Written] = []
-        self._placed[name] = (digest, written)
+        self._applied[name] = (digest, written)
         altered = self._altered_among(self._loaded[digest])
         for holder, edit in self._loaded[digest]:
             old = places.read(holder, edit.place)
@@ -228,7 +228,7 @@ class ModuleState:
         return not (is_own or is_contested)
 
     def _undo(self, name: str) -> None:
-        written = self._placed[name][1]
+        written = self._applied[name][1]
         while written:
             holder, place, old, new = written[-1]
             if self._keeps_engine_state and not is_same(places.read(holder, place), new):
@@ -241,11 +241,11 @@ class ModuleState:
                 old += tuple(k for k in imported[key] if id(k) not in known)
             elif key in imported and not is_same(imported[key], new):
                 old = imported[key]
-            if key in imported:  # it may have been placed during an import
+            if key in imported:  # it may have been applied during an import
                 imported[key] = old
             places.write(holder, place, old)
             written.pop()
-        del self._placed[name]
+        del self._applied[name]
 
     def _compare(self, name: str, patch: Patch) -> None:
         """Check a module whose import here may not have matched the program's."""

@@ -9,18 +9,18 @@ from typing import Any
 
 from parallelz.engine.isolation.seeding import inner_seed
 from parallelz.options.values import integer_of
+from parallelz.parallel_map.destination_options import (
+    is_local,
+    names_a_destination,
+    warn_of_new_profile,
+    without_negative_n,
+)
 from parallelz.parallel_map.map_call import (
     MapCall,
     default_cluster_options,
     default_options_text,
 )
 from parallelz.parallel_map.open_blocks import Block, current_block, warn_of_unentered
-from parallelz.parallel_map.place_options import (
-    is_local,
-    names_a_place,
-    warn_of_new_profile,
-    without_negative_n,
-)
 from parallelz.protocol.messages import SEED_TAG
 from parallelz.settings import MAP_OPTIONS_VARIABLE
 from parallelz.system.machine.cores import cores
@@ -29,7 +29,7 @@ from parallelz.system.processes.forks import library_with_threads
 from parallelz.warning_categories import ClusterWarning
 
 
-class Placement:
+class Destination:
     """What one map and its surroundings say about where it runs.
 
     Parameters
@@ -61,7 +61,7 @@ class Placement:
             options.update(default_cluster_options())
             n = options.get("n", n)  # the user of a script knows where it runs
         if self.block is None:
-            _warn_of_unused_place(call.cluster_options)
+            _warn_of_unused_destination(call.cluster_options)
             warn_of_new_profile(options)
         self.is_local = self.block is None and is_local(options)
         self.n = integer_of(n) or -1
@@ -76,16 +76,16 @@ class Placement:
         return library_with_threads()
 
 
-def _warn_of_unused_place(cluster_options: Mapping[str, Any] | None) -> None:
+def _warn_of_unused_destination(cluster_options: Mapping[str, Any] | None) -> None:
     """Warn if a map leaves the user's cluster by accident, and so may take a login node."""
-    if cluster_options is not None and names_a_place(cluster_options):
+    if cluster_options is not None and names_a_destination(cluster_options):
         return
     warn_of_unentered()
     if cluster_options is not None and (current_block() or default_options_text()):
-        place = "the `using` block" if current_block() else MAP_OPTIONS_VARIABLE
+        unused = "the `using` block" if current_block() else MAP_OPTIONS_VARIABLE
         warn_user(
             f"this map starts its own workers on this computer, because its cluster_options"
-            f" replace {place}. Give the options there instead. If you want this computer, add"
+            f" replace {unused}. Give the options there instead. If you want this computer, add"
             ' "engines": "local"',
             ClusterWarning,
         )

@@ -20,7 +20,7 @@ def is_local(options: Mapping[str, Any]) -> bool:
     return not is_elsewhere and options.get("engines") in (None, "local")
 
 
-def names_a_place(options: Mapping[str, Any]) -> bool:
+def names_a_destination(options: Mapping[str, Any]) -> bool:
     """Return whether the options choose where the workers run."""
     config = options.get("config")
     section = config.get("Cluster") if isinstance(config, Mapping) else None
@@ -49,9 +49,9 @@ def warn_of_new_profile(options: Mapping[str, Any]) -> None:
 
     known = [path.name.removeprefix("profile_") for path in settings.profile_dirs()]
     close = difflib.get_close_matches(name, known, 1)
-    place = "" if options.get("engines") else ", and the workers run on this computer"
+    where = "" if options.get("engines") else ", and the workers run on this computer"
     advice = f"Did you mean {close[0]!r}?" if close else "Check its name"
     warn_user(
-        f"the profile {name!r} does not exist, so an empty one is created{place}. {advice}",
+        f"the profile {name!r} does not exist, so an empty one is created{where}. {advice}",
         ClusterWarning,
     )
