@@ -1,1 +1,1 @@
-"""The providers of the workers of a map, with one module for each. `destination` chooses among them."""
+"""The providers of the workers of a map, one in each module. `destination` chooses one."""
