@@ -67,6 +67,19 @@ def test_modules_of_tests_have_different_names() -> None:
     assert [name for name, count in names.items() if count > 1] == []
 
 
+def test_each_package_has_a_folder_of_tests() -> None:
+    """Otherwise nobody finds the tests of a package where CONTRIBUTING.md says they are."""
+    packages = {path.parent.name for path in ROOT.glob("src/parallelz/*/__init__.py")}
+    tested = {path.relative_to(ROOT).parts[1] for path in ROOT.glob("tests/*/**/test_*.py")}
+    assert packages - tested == {"testing"}  # it only forwards a command to tests/simulate.py
+
+
+def test_each_folder_named_process_has_the_fixtures_of_a_real_cluster() -> None:
+    """Otherwise `rc` would be a cluster in threads below tests/client, without any error."""
+    folders = {path.parent for path in ROOT.glob("tests/**/process/test_*.py")}
+    assert [folder for folder in folders if not (folder / "conftest.py").is_file()] == []
+
+
 def test_the_lists_of_markers_name_tests_that_exist() -> None:
     """Otherwise a renamed test would silently leave plain `pytest`, or enter it."""
 

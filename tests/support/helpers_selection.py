@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parents[1]
-PROCESS_TESTS, RELEASE_TESTS = TESTS / "process", TESTS / "releases"
+RELEASE_TESTS = TESTS / "releases"
 
 
 def read_list(name: str) -> set[str]:
@@ -29,9 +29,14 @@ def default_expression(config: pytest.Config) -> str:
     return "not service and not extended"
 
 
+def is_in_process_folder(path: Path) -> bool:
+    """Return whether a file is in `tests/process`, or in the folder `process` of a package."""
+    return path.is_relative_to(TESTS) and "process" in path.relative_to(TESTS).parts
+
+
 def has_no_quick_test(path: Path) -> bool:
     """Return whether that is certain without importing the file, which takes time."""
-    return path.match("test_*.py") and PROCESS_TESTS in path.parents and path not in SMOKE_FILES
+    return path.match("test_*.py") and is_in_process_folder(path) and path not in SMOKE_FILES
 
 
 def add_markers(test: pytest.Item) -> None:
@@ -43,6 +48,6 @@ def add_markers(test: pytest.Item) -> None:
     markers = {marker.name for marker in test.iter_markers()}
     if markers & {"service", "extended"}:
         return
-    is_cheap = not markers & {"slow", "process"} and PROCESS_TESTS not in test.path.parents
+    is_cheap = not markers & {"slow", "process"} and not is_in_process_folder(test.path)
     if is_cheap or names & SMOKE or RELEASE_TESTS in test.path.parents:
         test.add_marker("quick")

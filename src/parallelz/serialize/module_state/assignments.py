@@ -2,7 +2,7 @@
 
 This reads code, because no comparison shows an assignment that a task has yet to make, or one
 of the value that a variable has already. Each comment names the program that needs a guess,
-and tests/process/usage/test_set_ups_in_modules.py runs these programs.
+and tests/serialize/module_state/process/test_set_ups_in_modules.py runs these programs.
 """
 
 from __future__ import annotations

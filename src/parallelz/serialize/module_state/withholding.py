@@ -17,7 +17,8 @@ load would only waste time on the way. So the rule is:
    then skip it, instead of overwriting the program's value.
 
 A *set-up* is a function that sets a flag, or tests what it writes. Each comment names the
-program that needs a guess, and tests/process/usage/test_set_ups_in_modules.py runs them.
+program that needs a guess, and
+tests/serialize/module_state/process/test_set_ups_in_modules.py runs them.
 """
 
 from __future__ import annotations

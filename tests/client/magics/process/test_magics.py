@@ -283,7 +283,7 @@ def test_the_extension_uses_the_client_that_has_a_name(
 
 def _sessions() -> Iterator[tuple[str, str]]:
     """Yield each input of the page about magics, with the output below it."""
-    page = (Path(__file__).parents[3] / "docs" / "notebooks.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "notebooks.md").read_text()
     for block in re.findall(r"^```ipythonconsole\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
         for part in re.split(r"^In \[\d+\]: ", block, flags=re.MULTILINE)[1:]:
             first, *lines = part.splitlines(keepends=True)
