@@ -32,7 +32,23 @@ def expected_digests(
     unsent: Collection[Change],
     written_names: Collection[str],
 ) -> dict[str, dict[str, bytes | None]]:
-    """Return digests of variables that a map reads, by module and name."""
+    """Return digests of the variables that workers should check, by module and name.
+
+    A patch cannot reproduce ``config.N = 5`` if that ran before ``import parallelz``, because
+    the snapshot has 5 already. So a worker compares its own value with the digest, and warns if
+    they differ. Only variables that the map reads in such uncertain modules get a digest.
+
+    Parameters
+    ----------
+    reached
+        The code that the map may run.
+    compared
+        The snapshots of the user's modules, by name.
+    changes, unsent
+        All changes since the imports, and those of them that the patch leaves out.
+    written_names
+        The names that the tasks assign or fill. These may differ on a worker.
+    """
     changed_labels = {change.label for change in changes}
     differing_nodes = {change.node for change in unsent}
     read = {(each.module, each.name): each.value for each in values_in(reached)}

@@ -36,7 +36,7 @@ from parallelz.system.signals.signal_errors import pass_on_signal_error
 REUSED_BYTES_MAX = 64 * 2**20  # of a pickle that is kept for the next map
 
 Ranks = dict[Change, Rank]
-"""Some changes to send."""
+"""Changes to send, each with the `Rank` that tells an engine whether to apply it."""
 
 
 class Dump(NamedTuple):
@@ -52,10 +52,24 @@ class Dump(NamedTuple):
 
 
 class Packer:
-    """Pickles changes. Objects that an import has made go by their path, unless `altered`.
+    """Pickles the changes to modules for one map.
 
-    Pickling a table of 50,000 phrases takes ten times as long as its checksum. So large
-    built-in data keeps the pickle of the previous map while its checksum stays the same.
+    An object that an import has created is pickled as its path. So after ``lab.default =
+    lab.fast``, both names are one object on an engine, too.
+
+    Pickling a table of 50,000 phrases takes ten times as long as its checksum. So the pickle of
+    large built-in data is reused from the previous map while the checksum stays the same.
+
+    Parameters
+    ----------
+    altered
+        The ids of objects that have changed inside since the import. These go by value.
+    readings
+        The checksums that the search for changes has computed already.
+    compared
+        The snapshots of the user's modules, by name.
+    tasks
+        The functions that the map may call.
     """
 
     _latest: Mapping[object, tuple[object, Dump]] = {}
@@ -125,7 +139,10 @@ class Packer:
         return dump
 
     def _mark_of(self, edits: list[Edit]) -> object:
-        """Return what stays equal as long as the pickle does; None if nothing tells that."""
+        """Return a key that changes whenever the pickle of these edits would.
+
+        Return None if there is no such key, because the values have more than built-in data.
+        """
         checksums = [self._checksum_of(edit.value) for edit in edits]
         if not all(checksum.is_exact for checksum in checksums):
             return None
@@ -142,7 +159,10 @@ class Packer:
         return self._checksums[id(value)][0]
 
     def _pickle(self, edits: list[Edit]) -> tuple[Dump, bool]:
-        """Return pickled edits, and whether they have more than new built-in data."""
+        """Return pickled edits, and whether the pickle has paths or out-of-band buffers.
+
+        Such a pickle must not be reused for the next map.
+        """
         file = io.BytesIO()
         buffers: list[pickle.PickleBuffer] = []
         pickler = _Pickler(file, buffers.append)
@@ -160,7 +180,11 @@ class Packer:
         return Dump(digest_of([data, *frames]), pickled), pickler.has_paths or bool(buffers)
 
     def path_of(self, value: object) -> Path | None:
-        """Return where an engine finds its own version of an object, if it has one."""
+        """Return the path by which an engine finds the same object in its own import.
+
+        Return None if the object must be pickled by value, for example because the program has
+        created or changed it after the import.
+        """
         node = snapshots.node_of(value)
         if node is None or id(value) in self._altered:
             return None

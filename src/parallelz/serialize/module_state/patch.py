@@ -18,14 +18,20 @@ from parallelz.system.imports.snapshots import Path
 from parallelz.system.signals.signal_errors import pass_on_signal_error
 
 State = dict[str, Digest]
-"""The state of a program at one time: the digest of the edits to each changed module."""
+"""How the user's modules differed from their imports at one moment of the program.
+
+For each changed module, it has the digest under which `Patch.edits` has the changes.
+"""
 
 INCOMPLETE = "<incomplete>"
-"""A key in a `State` that lacks a value, because the program has dropped that since."""
+"""An extra key in a `State`, which says that one of its changes cannot be sent any more.
+
+For example, the program has set ``lab.data = large``, imported a module, and dropped the data.
+"""
 
 
 class Rank(enum.IntEnum):
-    """How an edit relates to what the engine has done itself."""
+    """Who has made a change, which decides whether an engine applies it."""
 
     OF_PROGRAM = 0
     OF_IMPORT = 1  # the engine's own import may have made it, too
@@ -33,7 +39,11 @@ class Rank(enum.IntEnum):
 
 
 class Edit(NamedTuple):
-    """A change, as an engine receives it."""
+    """One change to a module, as an engine receives it.
+
+    The engine finds an object by `path`, and writes `value` into its attribute or item `place`.
+    `label` is the name for messages, such as ``config.N``.
+    """
 
     path: Path
     place: places.Place
@@ -43,24 +53,33 @@ class Edit(NamedTuple):
 
 
 class Patch(NamedTuple):
-    """All that engines need to know about the state of a program's modules.
+    """What an engine needs to give the user's modules the values that they have in the program.
 
     Attributes
     ----------
     states
-        The state when the program imported each module. "" has the present one.
+        The key "" has the changes that the modules have now. The name of a module has the
+        changes that other modules had when the program imported it. An engine applies those
+        during its own import, so that ``from config import N`` gives the same value.
     edits
-        Pickled lists of `Edit`. A client has `Frames` for a large one.
+        For each digest in `states`, a pickled list of `Edit` and their labels. On the client,
+        `Frames` stands for a large pickle.
     expected
-        By module, digests of variables that the edits may fail to reproduce.
+        Digests of variables that the edits may fail to reproduce, by module and name. The
+        engine warns if its own value has another digest.
     versions
-        Digests of the changed variables that the map reads.
-    words, written
-        The names that the map's code uses, and those that it assigns or fills.
+        Digests of the changed variables that the map reads, by label. When they differ from
+        those of an earlier map, the engine empties the memos that tasks have filled.
+    words
+        The names that the map's code uses.
+    written
+        The names of the variables that the map's code assigns or fills.
     lost_functions
-        The functions that the map calls, and whose replacements do not travel.
+        The labels of functions that the program has replaced, as in ``lab.f = g``, if the map
+        calls them and the replacement is not sent.
     keeps_engine_state
-        Whether what its tasks write into modules stays on the engine, as a direct call's does.
+        Whether what the tasks write into modules counts as the engine's own state, like what a
+        direct call writes. This is true for the maps of views.
     """
 
     states: dict[str, State]

@@ -39,16 +39,17 @@ class _Written(NamedTuple):
 
 
 class ModuleState:
-    """The shipped state of an engine's modules.
+    """Applies one patch at a time to the modules of this engine, and can undo it.
 
     Attributes
     ----------
     patch
-        The one that is in place.
+        The patch that is applied now, if any.
     objection
-        Why its tasks may compute something else than the program would.
+        The reason why tasks may give other results here than in the program, such as a change
+        that could not be loaded. It is "" if none is known.
     tell_client
-        Issues a warning there.
+        Called with a text to show as a warning in the client.
     """
 
     def __init__(self) -> None:
@@ -65,7 +66,10 @@ class ModuleState:
         self._versions: dict[str, Digest] = {}  # with which these tasks ran
 
     def use(self, patch: Patch | None) -> None:
-        """Put a patch in place of the present one. Its modules must be importable."""
+        """Undo the present patch and apply this one; with None, only undo.
+
+        The modules that the patch changes must be importable on this engine.
+        """
         if patch is self.patch:
             return
         if self.patch is not None:
@@ -132,10 +136,12 @@ class ModuleState:
         return self.patch is not None and self.patch.keeps_engine_state
 
     def _reset(self, labels: Set[str] | None = None) -> None:
-        """Empty the memos that tasks have filled, because they stem from other settings.
+        """Undo what the tasks of earlier maps wrote into modules, and clear their caches.
 
-        With `labels`, a `functools.cache` that cannot depend on these variables stays. It may
-        hold the engine's model, or a list that tasks fill.
+        These memos were computed with settings that have changed since. `labels` names the
+        changed settings, such as ``config.N``. If it is given, a `functools.cache` that cannot
+        depend on them is kept, because it may hold the engine's model, or a list that tasks
+        fill.
         """
         for each in self._left.values():
             if not each.is_reversible:
@@ -155,7 +161,11 @@ class ModuleState:
         self._versions = {label: self._versions[label] for label in kept}
 
     def _follow(self, importing: str) -> None:
-        """Give the modules the state that the program had during an import, or has now."""
+        """Apply the changes that the program had while it imported the module `importing`.
+
+        With "", apply those that the program has now. The import hook calls this whenever the
+        import of one of the user's modules begins or ends.
+        """
         if (patch := self.patch) is None:
             return
         wanted = patch.states.get(importing, patch.states[""])
@@ -209,7 +219,11 @@ class ModuleState:
         return {node.id for node in nodes if node.is_altered(readings)}
 
     def _may_replace(self, holder: object, edit: Edit, old: Any, altered: set[int]) -> bool:  # noqa: ANN401
-        """Return whether the engine has no value of its own in a place; warn if in doubt."""
+        """Return whether an edit may overwrite the value `old` in `holder`.
+
+        It may not if an initializer or a direct call has set that value on this engine. The
+        user gets a warning if the client and the engine disagree on whether one has.
+        """
         if edit.place == ALL and issubclass(type(holder), dict):
             return True  # only the order
         node, inner = snapshots.node_of(holder), snapshots.node_of(old)

@@ -19,16 +19,22 @@ from parallelz.system.imports.snapshots import Change, Snapshot
 
 
 class ProgramCode:
-    """The script or notebook, and the functions of modules that only it leads to, by name.
+    """The code that only the program runs, and the tasks of a map do not.
 
-    It reads nothing until it is asked, and most maps never ask.
+    That is the script or notebook, and the functions of the user's modules that it names,
+    directly or through other functions. `withholding` asks it whether the user has chosen a
+    value, as in ``lab.MODEL = mine``. The code is analysed on first use, which most maps never
+    reach.
     """
 
     def __init__(self, compared: Collection[Snapshot], tasks: Code, mapped_name: str) -> None:
         self._snapshots, self._tasks, self._mapped_name = compared, tasks, mapped_name
 
     def assigns(self, change: Change) -> bool:
-        """Return whether it assigns or fills a variable, or an attribute of the value there."""
+        """Return whether the program assigns or fills the variable, or sets its attributes.
+
+        Only names are compared, so the answer may be True for a namesake.
+        """
         names = {change.names[-1]}
         if type(change.value) is not dict:
             names.update(named_parts_of(change.value))  # ``get_model().threshold = 2``
@@ -44,11 +50,15 @@ class ProgramCode:
         return False
 
     def calls(self, function: FunctionType) -> bool:
-        """Return whether it names a function, other than to map it."""
+        """Return whether the program mentions a function, unless that is the mapped one."""
         return function.__name__ in self._words and function.__name__ != self._mapped_name
 
     def passes_arguments(self, function: FunctionType) -> bool:
-        """Return whether it may give arguments to a function that it calls."""
+        """Return whether the program may pass arguments to a function: ``load("a.npy")``.
+
+        It does not if the function has no parameters, or if each call in the script is
+        ``load()``.
+        """
         text = "\n".join(script_texts())
         call_count = text.count(f"{function.__name__}(")
         bare_count = text.count(f"{function.__name__}()")
@@ -56,7 +66,7 @@ class ProgramCode:
         return bool(parameters_of(function)) and not has_only_bare_calls
 
     def computes_names(self) -> bool:
-        """Return whether it may assign variables without naming them, as with `setattr`."""
+        """Return whether the program may assign any variable, by `setattr` or `globals`."""
         return not self._words.isdisjoint(["setattr", "globals"])
 
     @cached_property

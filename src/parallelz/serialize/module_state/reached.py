@@ -38,22 +38,29 @@ _CONSTRUCTORS = frozenset(["__new__", "__init__", "__post_init__", "__init_subcl
 
 
 class Reached:
-    """A search that goes breadth first, so that its limit cuts off the deepest data.
+    """The user's functions, classes and objects that can be reached from some `roots`.
+
+    The roots are usually the function of a map and some of its items. The search runs in the
+    constructor. It goes breadth first, so its limit on objects cuts off only the deepest data.
 
     Parameters
     ----------
     has_all_members
-        Whether all members of a class count. Otherwise those count that the code names, or
-        that Python or a third-party base class may call.
+        Whether to follow every method and attribute of a class. Otherwise it follows only those
+        that the code names, and those that Python or a library's base class may call, such as
+        ``__len__`` or the ``forward`` of a torch module.
 
     Attributes
     ----------
     functions
-        The user's functions, the nearest first, with what each names in modules.
+        The user's functions that were found, the nearest first. Each has a list of the
+        variables of modules that it names.
     members
-        The values that count in classes, and in modules that are passed on as values.
+        The attributes that were followed, by their class and name. A module that is passed
+        around as a value is treated like a class.
     namespaces
-        The variables of these functions, and the attributes of the objects.
+        One dict for each function with its variables, and one for each object with its
+        attributes.
     """
 
     def __init__(self, roots: Iterable[object], *, has_all_members: bool = False) -> None:

@@ -31,7 +31,11 @@ class ModuleValue(NamedTuple):
 
 
 def values_read_by(function: object) -> Iterator[ModuleValue]:
-    """Yield what a function and its helpers read from modules, and what is not sent along."""
+    """Yield the variables of the user's modules and classes that a callable reads.
+
+    The functions and classes that it names are searched, too. So if ``f`` calls ``lab.solve``,
+    which reads ``config.N``, both ``lab.solve`` and ``config.N`` are yielded.
+    """
     seen: set[int] = set()
     sent = (each for each in walk(function) if type(each) is FunctionType)
     helpers = (each for each in sent if is_own(each.__module__))
@@ -71,12 +75,20 @@ def some_rows_of(
 
 
 def has_variables(kind: type) -> bool:
-    """Return whether the attributes of a class count as variables of its module."""
+    """Return whether class attributes, such as ``lab.Model.mass``, count as module variables.
+
+    They do not for enumerations, and for classes of the script.
+    """
     return kind.__module__ not in MAIN_MODULES and not issubclass(kind, enum.Enum)
 
 
 def named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[ModuleValue]:
-    """Yield the variables of modules that a function itself names, and the script's code."""
+    """Yield the variables of modules that a function names, without searching what it calls.
+
+    These are its globals, and attributes such as ``config.N``. Of the script's globals, only
+    functions and classes are yielded. `readers` names the modules whose functions have led to
+    this one; see `ModuleValue`.
+    """
     home = function.__globals__.get("__name__") or ""
     if is_importable(function):
         readers = readers | {home}

@@ -20,12 +20,15 @@ from parallelz.system.imports.snapshots import Change
 
 
 class SentCode:
-    """The user's functions that some calls may have run on engines, and their cells.
+    """A record of the code that a client has run on engines, to tell what it has set there.
+
+    After ``view.apply(lab.set_rank, 3)``, a map must not overwrite ``lab.RANK`` on the engines
+    with the program's value. A *cell* here is source text that engines execute.
 
     Attributes
     ----------
     assigned
-        The owners and members that cells and pushes assign, as in ``config.N = 5``.
+        Pairs such as ``("config", "N")``, for each ``config.N = 5`` in a cell or a push.
     called
         The names of the functions that cells call.
     """
@@ -52,7 +55,7 @@ class SentCode:
         self.add(function, values_read_by(function))
 
     def is_called(self, function: FunctionType) -> bool:
-        """Return whether a call or a cell has named this function itself."""
+        """Return whether engines were told to call this function itself, not its callers."""
         return id(function.__code__) in self._calls or function.__name__ in self.called
 
     def add(self, function: object, values: Iterable[ModuleValue]) -> None:
@@ -71,7 +74,7 @@ class SentCode:
                 self._functions.put(id(each.__code__), _without_data(each))
 
     def functions(self) -> list[FunctionType]:
-        """Return the functions that were added, and those of modules that were called."""
+        """Return the recorded functions, and those of the user's modules that cells call."""
         functions = [*self._functions.values()]
         for module in snapshots.current() if self.called else ():
             namespace = vars(sys.modules[module])
@@ -80,7 +83,7 @@ class SentCode:
         return functions
 
     def assigns(self, change: Change) -> bool:
-        """Return whether a cell or a push has assigned a place."""
+        """Return whether a cell or a push has assigned the changed variable on the engines."""
         owners = [*change.module.split("."), *change.names]
         return any((owner, change.place[1]) in self.assigned for owner in owners)
 
@@ -97,7 +100,11 @@ class EngineWrites:
         self._code = Code(sent.functions())
 
     def is_certain(self, change: Change) -> bool:
-        """Return whether they have assigned a place, whatever their arguments were."""
+        """Return whether an initializer or direct call has surely assigned the variable.
+
+        That is so for a cell or push that assigns it, and for a called function that assigns it
+        by name and has no branches.
+        """
         if self._sent.assigns(change):
             return True
         for writer in filter(self._sent.is_called, self._code.writers_of(change)):
@@ -108,11 +115,14 @@ class EngineWrites:
         return False
 
     def is_possible(self, change: Change) -> bool:
-        """Return whether they may have assigned a place."""
+        """Return whether an initializer or direct call may have assigned the variable."""
         return self._code.may_set(change) or self._calls_setter(change)
 
     def _calls_setter(self, change: Change) -> bool:
-        """Return whether their ``a.k = 1`` may end in ``a._k`` or ``a._values["k"]``."""
+        """Return whether code on the engines may have made the change through a setter.
+
+        For example, ``a.k = 1`` may store its value in ``a._k`` or in ``a._values["k"]``.
+        """
         name = str(change.place[1]).lstrip("_")
         assignments = {*self._sent.assigned}
         for function in self._code.by_word.get(name, ()):

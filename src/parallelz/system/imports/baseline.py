@@ -17,7 +17,11 @@ from parallelz.system.imports.snapshots import Change, Node, Readings, Snapshot
 
 
 class Baseline:
-    """All references that the nodes of some snapshots hold now, which C code can compare."""
+    """A flat list of the references that the objects of the user's modules hold at one moment.
+
+    Comparing two such lists runs in C, so it is much faster than comparing each snapshot's
+    nodes.
+    """
 
     def __init__(self, compared: Collection[Snapshot]) -> None:
         self._snapshots = [*compared]
@@ -45,9 +49,11 @@ class Baseline:
         return references
 
     def changes_since(self, compared: Collection[Snapshot]) -> list[Change] | None:
-        """Return the changes of the nodes that it leaves out; None if anything else differs.
+        """Return None if the modules differ from this baseline, or else a list of changes.
 
-        As in a quick search, large data is not read.
+        The baseline does not cover some objects, such as thread-local ones and those that hold
+        large data. These are compared with their snapshots, and their changes are returned.
+        Large data itself is not read.
         """
         if [*compared] != self._snapshots or [*map(len, self._tables)] != self._lengths:
             return None

@@ -24,7 +24,7 @@ _UNREAD_PACKAGES = (
     "jax",
     "cupy",
 )
-"""Their objects belong to one process or device."""
+"""Packages whose objects no checksum reads, because they belong to one process or device."""
 
 _PIECE_LENGTH = 2**16
 
@@ -37,19 +37,23 @@ _OVERHEAD_BYTES = 200  # by which a pickle of its own may exceed an object's par
 
 
 class Checksum:
-    """The checksum of an object's pickle, in which code counts by its identity.
+    """The checksum of an object's pickle, for comparison with a later one in the same process.
+
+    Functions, classes and modules inside the object contribute only their ids.
 
     Parameters
     ----------
     like
-        An earlier checksum, with which this one must be comparable.
+        An earlier checksum of the object. There are two ways to read deep data, which give
+        different sums, so the new one is computed in the same way.
 
     Attributes
     ----------
     value
-        None if the object cannot be read.
+        The sum, or None if the object cannot be read.
     is_exact
-        Whether the object has only built-in containers and atoms, so that no part is left out.
+        Whether the object consists only of built-in containers, numbers and strings, so that
+        the sum covers all of it.
     """
 
     def __init__(self, target: object, like: Checksum | None = None) -> None:
@@ -83,10 +87,11 @@ class Checksum:
 
 
 def separate_checksums(values: Sequence[object]) -> list[Checksum]:
-    """Return checksums of the first values, in a time that is proportional to all their data.
+    """Return a checksum for each value, or only for the first ones if all would take too long.
 
-    Usually each value gets one. But if 900 agents know their world, each checksum reads that
-    whole world. Then the list is shorter, and the other values need one checksum together.
+    If 900 agents each refer to their world, each checksum reads that whole world. The function
+    therefore stops when it has read a few times the size of all values together. The caller
+    must then compute one joint checksum for the remaining values.
     """
     if len(values) <= _FEW:
         return [Checksum(value) for value in values]
@@ -102,7 +107,11 @@ def separate_checksums(values: Sequence[object]) -> list[Checksum]:
 
 
 class _Reader(pickle.Pickler):
-    """Writes a pickle that nobody loads. A call of `id` stands for each constructor."""
+    """Feeds an object's pickle into a checksum.
+
+    Nobody loads this pickle, so the function `id` can stand in for every constructor. Classes
+    therefore need not be picklable.
+    """
 
     def __init__(self, checksum: Checksum) -> None:
         super().__init__(checksum, 5, buffer_callback=checksum.write)

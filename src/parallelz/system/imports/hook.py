@@ -20,7 +20,11 @@ from parallelz.system.imports.snapshots import Change, Snapshot
 _INSTALLED = (os.path.dirname(os.__file__) + os.sep, __file__.rpartition("system")[0])
 
 watchers: list[Callable[[str], object]] = []
-"""Called with the name of the module whose code runs next; with "" after the last import."""
+"""Callbacks that are told which of the user's modules is being imported.
+
+Each gets the module's name when its import begins or continues after a nested one, and "" when
+the outermost import has ended. Engines use this to apply a patch during imports.
+"""
 
 
 class _Thread(local):
@@ -115,7 +119,10 @@ _import.__code__ = _import.__code__.replace(co_filename="<parallelz in importlib
 
 
 def _loosen(before: list[Change]) -> None:
-    """Reduce the changes that the new snapshots keep to those that engines may need."""
+    """Keep the changes that new snapshots store as `Snapshot.before` from holding memory.
+
+    Remove the changes that every process makes itself, and refer only weakly to large values.
+    """
     before[:] = [change for change in before if not change.is_by_package]
     for change in before:
         with suppress(Exception):

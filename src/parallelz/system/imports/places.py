@@ -1,4 +1,11 @@
-"""Reads and writes the places where an object holds others, without running its code."""
+"""Reads and writes what an object holds, without running any code of the object's class.
+
+A *place* is a position inside an object that holds one value: an attribute, an entry of a dict,
+or the whole content of a list. It is a pair of a kind and a key. ``config.N`` is the place
+``(ATTRIBUTE, "N")`` of the module, and ``options["dt"]`` is the place ``(ITEM, "dt")`` of the
+dict. The object is called the *holder*. This has nothing to do with placing a task on an
+engine. Stored pickles name `Absent` by the path of this module.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +27,23 @@ if TYPE_CHECKING:
     from typing import Any
 
 ATTRIBUTE, FIELD, ITEM, CONTENT = "attribute", "field", "item", "content"
-"""Kinds of places: in a ``__dict__``, behind a descriptor, in a dict, and all of a list."""
+"""The kinds of places.
+
+- ATTRIBUTE: an entry of the object's ``__dict__``.
+- FIELD: an attribute outside ``__dict__``, such as one of ``__slots__`` or ``__defaults__``.
+- ITEM: the value of one key in a dict.
+- CONTENT: all items of a container together; see `ALL`.
+"""
 
 Place = tuple[str, "Any"]
 Tables = dict[str, "dict[Any, Any]"]
-"""The values in an object, by the kind and the key of their places."""
+"""A shallow copy of what an object holds, as ``{kind: {key: value}}``.
+
+For example, ``{ATTRIBUTE: {"N": 5}}`` for an object whose only attribute is ``N = 5``.
+"""
 
 ALL: Place = (CONTENT, "")
-"""Holds the items of a sequence or set, or the keys of a dict, as a tuple."""
+"""The place whose value is a tuple of all items of a list or set, or of all keys of a dict."""
 
 ATOMS = frozenset([int, float, complex, bool, str, bytes, type(None)])
 COLLECTIONS = (list, set, deque, tuple)
@@ -46,7 +62,7 @@ _PLAIN_LIBRARIES = ("abc", "argparse", "collections", "pydantic", "pydantic_sett
 
 
 class Absent:
-    """Stands for the value of a place that does not exist."""
+    """Stands for the value of a missing attribute or key. Writing it deletes one."""
 
 
 def is_plain(kind: type, own_modules: Container[str]) -> bool:
@@ -101,7 +117,11 @@ def read(holder: Any, place: Place) -> Any:  # noqa: ANN401 - any object
 
 
 def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any object
-    """Put a value into a place, even in a frozen object."""
+    """Set an attribute, an item or the content of `holder`; the value `Absent` deletes it.
+
+    This bypasses ``__setattr__`` and ``__setitem__``, so it also works on a frozen dataclass.
+    For a dict, writing `ALL` only changes the order of the keys.
+    """
     kind, key = place
     if kind == CONTENT:
         _fill(holder, value)
@@ -134,7 +154,10 @@ def is_same(old: Any, new: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def base_of(container: object) -> Any:  # noqa: ANN401 - a class of containers
-    """Return the built-in class whose methods access a container."""
+    """Return the built-in base class of a container, such as `dict` for a `Counter`.
+
+    Callers use the methods of that class, so that no method of a user's subclass runs.
+    """
     if (kind := type(container)) is dict or kind in COLLECTIONS:
         return kind
     return next(base for base in (OrderedDict, dict, *COLLECTIONS) if issubclass(kind, base))

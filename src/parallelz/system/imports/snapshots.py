@@ -1,7 +1,12 @@
-"""The state of each of the user's modules at the end of its import, and what differs now.
+"""Records the user's modules at the end of their imports, and finds what has changed since.
 
-A *node* is an object that such a module reaches. Modules, classes, functions, containers and
-the user's objects are compared place by place. Anything else is compared by a checksum.
+A worker that imports `config` gets ``N = 1`` from its source. If the program has run ``config.N
+= 5``, the comparison with the `Snapshot` yields a `Change`, which a map can send.
+
+A snapshot has a `Node` for each object that can be reached from the module. For a module,
+class, function, container or instance of a user's class, the node keeps a shallow copy, and
+each attribute or item (a *place*; see `places`) is compared separately. For anything else, such
+as an array, it keeps a checksum, which only tells that something inside has changed.
 """
 
 from __future__ import annotations
@@ -25,20 +30,27 @@ if TYPE_CHECKING:
     from parallelz.system.imports.checksums import Checksum
 
 Path = tuple["Any", ...]
-"""The name of a module, and the places that lead from there to an object."""
+"""The way to an object, in a form that another process can follow.
+
+It is the name of a module and one pair for each step. ``config.options["dt"]`` has the path
+``("config", (ATTRIBUTE, "options"), (ITEM, "dt"))``.
+"""
 
 Link = tuple["Node | None", Path, object]
-"""A node, a path through it, and the object there."""
+"""One reference: the node that holds it (None for the module), its path, and its target."""
 
 Readings = dict["Checksum", "Checksum"]
-"""The present checksums of objects, by their checksums in the snapshot."""
+"""A cache for one search for changes: the new checksum for each checksum of a snapshot."""
 
 ITEMS_MAX = 1000  # a longer container gets a checksum
 NODES_MAX = 2000  # of one module; deeper data gets checksums
 DEPTH_MAX = 50  # of a node, so that no path follows a long chain of linked objects
 KEPT_BYTES_MAX = 512 * 1024  # of a value that a snapshot keeps after the program has dropped it
 QUICK_BYTES_MAX, QUICK_COUNT_MAX = 64 * 1024, 20
-"""Before each import, only so many small checksums of a module are computed again."""
+"""The size and the number of the objects per module whose checksums a quick search computes.
+
+A quick search runs before the user's modules are imported, so it must not read large data.
+"""
 
 _CONSTANT_PACKAGES = frozenset(
     ["__future__", "datetime", "decimal", "enum", "logging", "pathlib", "re", "typing"]
@@ -52,23 +64,24 @@ own_names: dict[str, None] = {}
 """The modules that have a snapshot, or will get one when their imports end."""
 
 nodes: WeakValueDictionary[int, Node] = WeakValueDictionary()
-"""By the ids of their values."""
+"""The nodes of all snapshots, by the ids of their objects."""
 
 
 class Gone:
-    """Stands for an object of the import that the program has dropped."""
+    """Stands for an object that was recorded without being kept alive, and has been dropped."""
 
 
 class Node:
-    """An object, with its tables or its checksum at the end of the import.
+    """One object of a module, with a shallow copy or a checksum from the end of the import.
 
-    A *loose* node does not keep its object alive, because that may hold much data or an open
-    file. The tables of other nodes contain such a node instead of its object.
+    A node is *loose* if it refers to its object only weakly. Large data and open files get
+    loose nodes, so that ``del lab.table`` still frees them. For the same reason, the shallow
+    copies in other nodes contain the loose node instead of its object.
 
     Attributes
     ----------
     group
-        The nodes that its checksum covers together. None: it covers only this one.
+        All nodes whose objects share one checksum with this one. None: it has its own.
     """
 
     def __init__(
@@ -90,7 +103,7 @@ class Node:
 
     @property
     def tables(self) -> places.Tables:
-        """What the object held."""
+        """The attributes and items that the object had at the end of the import."""
         if not self.has_loose_parts:
             return self._tables
         return _converted(self._tables, lambda each: each.value if type(each) is Node else each)
@@ -100,7 +113,7 @@ class Node:
         self._tables = tables
 
     def loosen(self) -> None:
-        """Stop keeping the object alive, and the data that contains it."""
+        """Refer only weakly to the object, and to the containers between it and its module."""
         if self.parent and not (self.look_up or issubclass(type(self._value), _CODE)):
             try:
                 self.look_up = ref(self._value)
@@ -110,7 +123,10 @@ class Node:
             self.parent.loosen()
 
     def release(self, loose: dict[int, Node]) -> None:
-        """Replace the objects with these ids in its tables."""
+        """Drop the references that the shallow copy has to the objects of loose nodes.
+
+        `loose` has these nodes by the ids of their objects. Each node replaces its object.
+        """
         self._tables = _converted(self._tables, lambda each: loose.get(id(each), each))
         self.has_loose_parts = True
 
@@ -122,15 +138,16 @@ class Node:
         return next((k for k in candidates if id(k) == self.id and type(k) is self._kind), None)
 
     def at_import(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
-        """Return what the import has left in a place."""
+        """Return the value of an attribute or item at the end of the import, or `Absent`."""
         if place == ALL and ITEM in self.tables:
             return (*self.tables[ITEM],)
         return self.tables.get(place[0], {}).get(place[1], Absent)
 
     def is_altered(self, readings: Readings | None = None) -> bool:
-        """Return whether it has a checksum, and that has changed.
+        """Return whether the object's checksum has changed since the import; False without one.
 
-        A caller that asks many nodes passes one dict to all, so that a group is read once.
+        Pass the same `readings` for many nodes, so that a checksum that they share is computed
+        only once.
         """
         value = self.value
         if self.checksum is None or value is Gone:
@@ -142,7 +159,12 @@ class Node:
         return readings[self.checksum].value != self.checksum.value
 
     def changes(self, altered: Collection[int] = ()) -> Iterator[Change]:
-        """Yield the places that have other values now, or objects with these ids."""
+        """Yield a change for each attribute or item that differs from the end of the import.
+
+        One that still holds the same object counts, too, if the id of that object is in
+        `altered`. That is the case for ``lab.weights`` after ``lab.weights[0] = 1`` on an
+        array.
+        """
         value = self.value
         if value is Gone:
             return
@@ -167,7 +189,10 @@ class Node:
                 yield Change(self, ALL, (*now,))  # the order of the keys
 
     def ignores(self, kind: str, key: Any, value: object) -> bool:  # noqa: ANN401 - any key
-        """Return whether Python itself maintains a place."""
+        """Return whether Python itself maintains an attribute, so that its change is not sent.
+
+        Examples are a module's ``__spec__``, and ``package.sub`` after ``import package.sub``.
+        """
         if kind != ATTRIBUTE or type(key) is not str:
             return False
         if type(value) is ModuleType:
@@ -178,16 +203,21 @@ class Node:
 
 
 class Change:
-    """A place whose value differs from the snapshot.
+    """An attribute, item or container whose value differs from the snapshot of its module.
+
+    After ``config.solver.steps = 9``, `node` is the node of the solver, `place` is
+    ``(ATTRIBUTE, "steps")``, and `value` is 9.
 
     Attributes
     ----------
     names
-        The attributes that lead there from the module.
+        The attributes that lead from the module to the value: ``["solver", "steps"]``.
     is_by_import
-        Whether the import of another module has made it, as by adding to a registry.
+        Whether the import of another module has made the change, as when a plugin adds itself
+        to a registry.
     is_by_package
-        Whether that was a package around this module, so that every process repeats it.
+        Whether that import was the one of a package that contains the changed module. Every
+        process then makes the same change, so it need not be sent.
     """
 
     def __init__(self, node: Node, place: places.Place, value: object) -> None:
@@ -261,18 +291,25 @@ class _StillInPlace:
 
 
 class Snapshot:
-    """The objects of a module at the end of its import. It lives in the module's spec.
+    """The objects of a module at the end of its import. It is stored in the module's spec.
 
     An object that two modules share belongs to the first snapshot.
 
     Attributes
     ----------
     before
-        The changes of other modules when its import began. None: that was before parallelz's.
-    functions, holders, opaque
-        Its functions, the other nodes that are compared place by place, and the rest.
+        The changes that other modules had when this import began. After ``config.N = 5; import
+        model``, a worker must also have ``N = 5`` while it imports `model`. None: they are
+        unknown, because the module was imported before parallelz.
+    functions
+        The nodes of the user's functions.
+    holders
+        The nodes of the other objects whose attributes and items are compared one by one.
+    opaque
+        The remaining nodes. Most of them have only a checksum.
     set_by_imports
-        What the imports of other modules have put into its places, as into a registry.
+        The values that the imports of other modules have written into this one, as when a
+        plugin adds itself to a registry. The keys are those of `Change.key`.
     set_by_package
         The same for the import of a package that contains the module.
     """
@@ -339,7 +376,7 @@ class Snapshot:
             parent.release(loose)
 
     def _prepare_views(self) -> None:
-        """Prepare a comparison of most nodes together, which runs in C."""
+        """Collect the contents of most nodes in flat lists, which `suspects` compares in C."""
         self._views: list[Any] = []
         self._unviewed: list[Node] = []
         for node in self.holders:
@@ -382,7 +419,10 @@ class Snapshot:
             self.holders.append(node)
 
     def suspects(self, *, is_quick: bool) -> list[Node]:
-        """Return the nodes that are worth comparing one by one."""
+        """Return the nodes that may have changed, after a fast comparison has ruled out others.
+
+        With `is_quick`, changes to the defaults and attributes of functions are not looked for.
+        """
         is_same = [*map(len, self._views)] == self._lengths and all(
             map(is_, chain.from_iterable(self._views), self._viewed)
         )
@@ -394,14 +434,14 @@ class Snapshot:
         return found + self.functions
 
     def discard(self) -> None:
-        """Leave its objects to the next snapshot of a module that is reloaded."""
+        """Unregister the nodes before a reload, so that the new snapshot gets their objects."""
         for node in (*self.functions, *self.holders, *self.opaque):
             if nodes.get(node.id) is node:
                 del nodes[node.id]
 
 
 def node_of(value: object) -> Node | None:
-    """Return the node of an object that an import has made."""
+    """Return the node of an object, or None if no snapshot has recorded the object."""
     node = nodes.get(id(value))
     return node if node and node.value is value else None
 
@@ -420,9 +460,11 @@ def current() -> dict[str, Snapshot]:
 def altered_ids(
     compared: Collection[Snapshot], *, is_quick: bool = False, readings: Readings | None = None
 ) -> set[int]:
-    """Return the ids of the objects that were changed, and can only be replaced as a whole.
+    """Return the ids of the objects that have changed inside, and must be sent as a whole.
 
-    A quick search reads only small objects. `readings` receives the new checksums.
+    These are objects whose checksum differs, such as an array after ``a[0] = 1``, dicts that
+    have grown beyond `ITEMS_MAX`, and the tuples that contain such an object. With `is_quick`,
+    only small objects are read. `readings` receives the new checksums.
     """
     readings = {} if readings is None else readings
     altered: set[int] = set()
@@ -443,7 +485,11 @@ def altered_ids(
 def changes_in(
     compared: Collection[Snapshot], altered: Collection[int] = (), *, is_quick: bool = False
 ) -> list[Change]:
-    """Return what differs from these snapshots. A quick search leaves out functions."""
+    """Return all differences between these snapshots and the present modules.
+
+    Changes inside arrays and the like are found only if `altered` is the result of
+    `altered_ids`. `is_quick` may skip the defaults and attributes of functions.
+    """
     changes: list[Change] = []
     for snapshot in compared:
         if altered:  # any node may hold one of these objects
@@ -458,7 +504,10 @@ def changes_in(
 
 
 def count_as_imported(module: str, names: Collection[str]) -> None:
-    """Treat these variables as set by an import, because autoreload has run their lines."""
+    """Record the present values of these variables as set by an import, not by the program.
+
+    IPython's autoreload assigns them by running the edited lines of the module.
+    """
     if node := node_of(sys.modules.get(module)):
         changes = (each for each in node.changes() if each.place[1] in names)
         node.snapshot.set_by_imports.update((each.key, each.value) for each in changes)
@@ -544,7 +593,11 @@ def _is_long(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def _may_be_kept(value: object, bytes_max: int) -> bool:
-    """Return whether a value is small with all its parts, and has no file. Code is free."""
+    """Return whether it is harmless to keep a value alive after the program has dropped it.
+
+    It is if the value and all that it refers to fit into `bytes_max`, and no part has a
+    ``close`` method, as a file does. Functions, classes and modules are not counted.
+    """
     seen: set[int] = set()
     level: list[Any] = [value]
     while level:

@@ -25,7 +25,10 @@ from parallelz.serialize.functions.initializers import (
 )
 
 INLINE_BYTES_MAX = 256 * 1024
-"""A larger step is a part: it is sent once per engine, and the history does not keep it."""
+"""The size up to which an initializer or persistent push is embedded in each pickled function.
+
+A larger one is sent separately, once per engine, and the history does not keep it.
+"""
 
 
 class Origin(NamedTuple):
@@ -47,14 +50,17 @@ class _Entry(NamedTuple):
 
 
 class Initializers:
-    """The steps that engines run before the tasks of a client or pool; for any thread.
+    """The initializers and persistent pushes of a client or pool. Any thread may use it.
+
+    Each of them is a *step*. The steps are attached to each pickled function (a *definition*),
+    so an engine that joins later runs them before its first task.
 
     Attributes
     ----------
     entries
-        The steps in order. Empty: definitions need not be wrapped.
+        The steps in order. While it is empty, definitions are sent as they are.
     wrapped
-        Definitions with these steps, by the digest without them.
+        A cache of definitions with the steps attached, by the digest of the plain definition.
     open_pools
         The names of the client's pools that have steps of their own.
     """
@@ -71,7 +77,10 @@ class Initializers:
         self._pool_numbers = itertools.count(1)
 
     def open_pool(self) -> Initializers:
-        """Return the steps of a new pool, which engines keep until after `close_pool`."""
+        """Return an empty list of steps for a new pool of this client.
+
+        Engines keep what these steps set up until after `close_pool`.
+        """
         with self._lock:
             name = f"{self._client}{POOL_MARK}{next(self._pool_numbers)}"
         self.open_pools.add(name)
@@ -124,7 +133,11 @@ class Initializers:
         return [(f, call, sent() if callable(sent) else sent) for f, call, sent in found]
 
     def watch(self, number: int, trial: Submission) -> None:
-        """Let the first run of a step decide whether the step stays."""
+        """Record the tasks that run a new step on the present engines.
+
+        If they fail on all engines, the step is removed, so that it does not fail every later
+        task.
+        """
         with self._lock:
             self._trials[number] = trial
 
@@ -134,7 +147,11 @@ class Initializers:
             self._replace([each for each in self.entries if each.step.number != number])
 
     def clear(self, *, is_everywhere: bool) -> None:
-        """Record that namespaces were cleared. Clearing all of them ends persistent values."""
+        """Record that the user has cleared the variables of engines.
+
+        If that was on all engines (`is_everywhere`), the persistent pushes are dropped. The
+        initializers stay.
+        """
         with self._lock:
             self._clear_count += 1
             self._replace([e for e in self.entries if e.names is None or not is_everywhere])

@@ -47,10 +47,20 @@ logger = logging.getLogger(__name__)
 
 
 class ModuleChanges:
-    """The changes to the user's modules, as they concern one map.
+    """Finds the changes to the user's modules, such as ``config.N = 5``, for one map.
 
-    It compares nothing until it is asked, because forks need no patch. The linter only
-    passes on warnings about later items.
+    The constructor compares nothing, because forked workers inherit the changes and need no
+    patch.
+
+    Parameters
+    ----------
+    function, sequences
+        The function and the inputs of the map. They tell which code the tasks may run.
+    direct_code
+        The code that initializers and direct calls have run on the engines.
+    linter
+        Checks the items of a lazy map as they are read, and warns if one needs a change that
+        was not sent.
     """
 
     def __init__(
@@ -74,7 +84,11 @@ class ModuleChanges:
         self._kinds: set[int] = set()  # see `_of_new_kinds`
 
     def added_to(self, definition: Definition) -> Definition:
-        """Return a definition that brings the changes; warn of those that it lacks."""
+        """Return a pickled function with the patch of changes attached.
+
+        The first call builds the patch, and warns of changes that the map reads but does not
+        get.
+        """
         if not self._patch.states:
             with module_data_notice.timed(self._snapshots.values()) as sent_bytes:
                 self._fill_patch()
@@ -86,9 +100,11 @@ class ModuleChanges:
         return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:
-        """Return the changes that may travel, apart from what imports have registered.
+        """Return the changes that the key of a cached result must include.
 
-        Stored keys depend on this choice. A function that an import has replaced counts.
+        These are all that are not withheld, except those that an import has made, such as an
+        entry in a registry. A function that an import has replaced is included. The keys in
+        users' caches depend on this selection, so another one would make them miss.
         """
         with module_data_notice.timed(self._snapshots.values()):
             changes = self._changes
@@ -143,7 +159,11 @@ class ModuleChanges:
         return ProgramCode(self._snapshots.values(), self._tasks, name_of(self._function))
 
     def _of_new_kinds(self, arguments: list[object]) -> list[object]:
-        """Return one argument or field of each kind not seen before, and record these kinds."""
+        """Return one sample of each class or function among the arguments and their fields.
+
+        Those that an earlier call has seen are left out, so that their code is searched only
+        once.
+        """
         objects = [each for each in arguments if type(each) not in ATOMS]
         fields = chain.from_iterable(map(fields_of, objects))
         by_kind = {id(_kind_of(each)): each for each in chain(objects, fields)}
@@ -263,7 +283,11 @@ class ModuleChanges:
         return state
 
     def _add_versions(self, sent: Ranks) -> None:
-        """Add digests of the settings that the map reads. With new ones, memos are outdated."""
+        """Add a digest of each sent change that the map reads.
+
+        When a digest differs from an earlier map's, engines empty the memos that tasks have
+        filled.
+        """
         for label, ranks in _grouped(sent, lambda change: change.label).items():
             if any(self._may_matter(change) for change in ranks if not change.is_by_import):
                 self._patch.versions[label] = self._packer.dump(ranks).digest
@@ -279,7 +303,10 @@ class ModuleChanges:
     # -- warnings --------------------------------------------------------------------------
 
     def _may_matter(self, change: Change) -> bool:
-        """Return whether the map reads a change, or items that are not known yet may."""
+        """Return whether the map's code reads the changed variable, or may do so later.
+
+        The items of a lazy map are not known yet, and may lead to any function of the user's.
+        """
         if self.is_read(change):
             return True
         return self._is_lazy and change.names[-1] in self._program.unreached_by_word

@@ -1,4 +1,8 @@
-"""Names the data of a module once, when a loop of maps spends its time on that data."""
+"""Tells the user once if a loop of maps spends most of its time on large data in a module.
+
+Before each map, the user's modules are searched for changes, and these are pickled. The notice
+names the variable that makes this slow, and says what to do.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,11 @@ LOOP_COUNT_MIN, LOOP_LOST_MIN_S = 30, 1.0
 
 
 class ModuleDataNotice:
-    """Adds up the preparations that took longer than all that happened since the last one."""
+    """Measures how long maps take to find and pickle the changes to modules.
+
+    That time counts as lost if it is longer than all that the program has done since the
+    previous search, including the previous map's own work.
+    """
 
     def __init__(self) -> None:
         self._lost_s = self._ended_s = 0.0
@@ -26,9 +34,10 @@ class ModuleDataNotice:
 
     @contextmanager
     def timed(self, compared: Collection[Snapshot]) -> Iterator[dict[str, int]]:
-        """Time a block that compares these snapshots, and may pickle the changes.
+        """Time a block that searches these snapshots for changes; print the notice if due.
 
-        The block fills the yielded dict with the sizes of these, by their labels.
+        If the block pickles changes, it puts their sizes into the yielded dict, under labels
+        such as ``lab.table``.
         """
         began_s = time.monotonic()
         between_s = began_s - self._ended_s

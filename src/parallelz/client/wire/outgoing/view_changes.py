@@ -30,7 +30,10 @@ SPARE_BYTES = 64 * 1024  # of the history's limit, for the rest of the patch and
 _TOO_LARGE = Withheld("it is too large for the history", is_doubtful=False)
 
 _too_large: dict[str, set[int]] = {}
-"""The ids of what such a variable held, by label, so that loops pickle it only once."""
+"""For each variable that was too large to send, by label, the ids of the objects in it.
+
+While it still holds these objects, the next map of a loop need not pickle it to find its size.
+"""
 
 
 class ViewChanges(ModuleChanges):
@@ -53,7 +56,10 @@ class ViewChanges(ModuleChanges):
         self._left_behind: set[str] = set()
 
     def has_any(self) -> bool:
-        """Return whether the program has changed anything, if only during an import."""
+        """Return whether a patch is needed, because the program has changed one of its modules.
+
+        A change that was undone since counts, too, if another module was imported in between.
+        """
         compared, baseline = self._snapshots.values(), ViewChanges._unchanged
         if baseline and self._is_quick:
             changes = baseline.changes_since(compared)
@@ -101,10 +107,11 @@ class ViewChanges(ModuleChanges):
         return withheld
 
     def _why_of_engines(self, change: Change) -> Withheld | None:
-        """Return why a change stays here, if tasks add to what it has changed.
+        """Return why a change is withheld if the tasks count or collect in that variable.
 
-        After one call in the program, ``CALLS += 1`` or ``FOUND.append(x)`` must still start
-        from the import's value on each engine, where the user collects them later.
+        Suppose that the function runs ``CALLS += 1`` or ``FOUND.append(x)``, and the program
+        has tried it once. Each engine must still start from the value of its import, because
+        the user collects these values from the engines later.
         """
         writers = self._tasks.writers_of(change)
         is_variable = change.place[0] in (ATTRIBUTE, FIELD)
