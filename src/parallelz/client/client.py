@@ -361,9 +361,9 @@ class Client:
         Parameters
         ----------
         targets
-            As in `view`, but ``"all"`` means the engines that exist now.
+            Choose the engines as in `view`. Here, ``"all"`` means the engines that exist now.
         is_coalescing
-            Has no effect, because results always arrive as one list.
+            This has no effect, because results always arrive as one list.
         """
         chosen = engines.resolve_to_list(self.connection, targets)
         return BroadcastView(self, chosen).set_flags(**flags)
@@ -433,12 +433,14 @@ class Client:
 
         The first client in IPython does this by itself.
 
+        Guide: docs/notebooks.md
+
         Parameters
         ----------
         targets
-            The engines; see `view`.
+            The magics run on these engines; see `view`.
         suffix
-            The suffix of the names of these magics: ``"_gpu"`` makes ``%px_gpu``.
+            This text is appended to the names of the magics: ``"_gpu"`` makes ``%px_gpu``.
         """
         view = self.direct_view(targets, block=True)
         view.activate(suffix)
@@ -582,13 +584,13 @@ class Client:
         Parameters
         ----------
         sig
-            A signal such as ``signal.SIGUSR1`` or ``"SIGUSR1"``. SIGINT interrupts the running
-            task, like `interrupt`. Other signals run the engine's handler, or end the engine if
-            it has none.
+            Give a signal such as ``signal.SIGUSR1`` or ``"SIGUSR1"``. SIGINT interrupts the
+            running task, like `interrupt`. Any other signal runs the engine's handler, or ends
+            the engine if it has none.
         targets
-            The engines. None: all.
+            These engines get the signal. By default, all do.
         block
-            False: do not wait until the engines have received it.
+            If False, this does not wait until the engines have received the signal.
 
         Raises
         ------
@@ -617,14 +619,14 @@ class Client:
         Parameters
         ----------
         targets
-            The engines. None: all.
+            These engines end. By default, all do.
         restart
-            Whether to start new engines in their place.
+            If True, new engines start in their place.
         hub
-            Also end the controller and close this client. This ends all engines.
+            If True, the controller and all engines end, and this client closes.
         block
-            Whether to wait until their processes have ended. None: as in `Client.block`. In any
-            case, they get no more tasks when this returns.
+            If True, this waits until the processes have ended. By default, `Client.block`
+            decides. In either case, the engines get no more tasks once this returns.
         """
         waits = bool(self.block if block is None else block)
         engines.shutdown(self.connection, targets, restart=restart, hub=hub, waits=waits)
@@ -999,15 +1001,20 @@ class Client:
     def abort(self, jobs: Jobs = None, targets: Targets = None, block: object = None) -> None:
         """Abort tasks that have not started; they end with `TaskAborted`.
 
+        To stop running tasks too, use `cancel`.
+
+        Guide: docs/results.md#cancelling
+
         Parameters
         ----------
         jobs
-            The tasks; see `wait`. None: all tasks of this client. An empty list: none. Unknown
-            ids are ignored, because these tasks may have ended long ago.
+            Name the tasks as for `wait`. By default, all waiting tasks of this client are
+            aborted, but an empty list aborts none. Unknown ids are ignored, because these tasks
+            may have ended long ago.
         targets
-            Only abort tasks that are bound to these engines.
+            If you name engines, only the tasks that are bound to them are aborted.
         block
-            Has no effect, because this never waits for tasks.
+            This has no effect, because this method never waits for tasks.
 
         Raises
         ------
@@ -1054,11 +1061,13 @@ class Client:
     def story(self, task: Jobs) -> state.Story | list[state.Story]:
         """Return what has happened to a task: its states and their causes.
 
+        Guide: docs/troubleshooting.md
+
         Parameters
         ----------
         task
-            A msg_id, an AsyncResult or an index of `history`. For several tasks, a list of
-            stories is returned.
+            Give a task id, an AsyncResult or an index of `history`. For several tasks, you get
+            a list of stories.
 
         Returns
         -------
@@ -1074,11 +1083,13 @@ class Client:
     def why(self, task: Jobs) -> str | list[str]:
         """Explain in a sentence why a task is waiting, running or ended.
 
+        Guide: docs/troubleshooting.md
+
         Parameters
         ----------
         task
-            As in `story`. For several tasks, a list of sentences is returned, which is printed
-            with one line for all tasks that are alike.
+            Name the task as for `story`. For several tasks, you get a list of sentences. When
+            you print that list, tasks that are alike share one line.
         """
         from parallelz.client import state
 
@@ -1090,10 +1101,12 @@ class Client:
         This works without any change to your code, and also if a call in a library does not let
         Python's threads run. The calls of parallelz itself are left out.
 
+        Guide: docs/performance.md
+
         Parameters
         ----------
         targets
-            The engines. None: all.
+            These engines are asked. By default, all are.
 
         Returns
         -------
@@ -1110,10 +1123,14 @@ class Client:
         A hundred times per second, each engine notes at which line it is. Your code does not
         change, and slows down by about 1 %.
 
+        Guide: docs/performance.md
+
         Parameters
         ----------
         targets
-            The engines. None: all.
+            These engines are sampled. By default, all are.
+        seconds
+            The sampling lasts for this long.
 
         Returns
         -------
@@ -1131,13 +1148,17 @@ class Client:
         It has the usual commands, such as ``p x``, ``up``, ``ll`` and ``interact``. ``q``
         leaves it. The engine runs no other task meanwhile.
 
+        Guide: docs/debugging.md
+
         Parameters
         ----------
         task
-            A msg_id, an index of `history` or an AsyncResult. None: the task that stopped first
-            at a breakpoint; if there is none, the last one that failed.
+            Give a task id, an index of `history` or an AsyncResult. By default, the debugger
+            opens in the task that stopped first at a breakpoint, or else in the last one that
+            failed.
         targets
-            An engine: the same among the tasks that ran there, which may belong to any client.
+            If you give an engine id, the task is chosen in the same way among the tasks that
+            ran on that engine. They may belong to any client.
 
         Raises
         ------
@@ -1170,12 +1191,15 @@ class Client:
         returned object or close this client. ``ipclusterz dashboard`` does the same from a
         terminal, and for as long as you like.
 
+        Guide: docs/dashboard.md
+
         Parameters
         ----------
         port
-            Where to serve them. None: 8790, or any port if another program uses that.
+            The pages are served on this port. By default, that is 8790, or any free port if
+            another program uses 8790.
         browser
-            Whether to open a browser, if this computer has a desktop.
+            If True, a browser opens, provided that this computer has a desktop.
 
         Returns
         -------
@@ -1195,7 +1219,7 @@ class Client:
         Parameters
         ----------
         path
-            Also write it to this file as JSON. None: do not write a file.
+            If you give a path, the state is also written to that file, as JSON.
         """
         from parallelz.client import state
 
@@ -1208,11 +1232,16 @@ class Client:
         selected task shows how long it waited, and how long its arguments and result travelled.
         The page does not upload the file.
 
+        Guide: docs/performance.md
+
         Parameters
         ----------
+        path
+            The timeline is written to this file.
         tasks
-            None: all tasks of this client. ``"all"``: all tasks in the history. A query as for
-            `db_query`, such as ``{"submitted": {"$gt": yesterday}}``. Or tasks as in `wait`.
+            By default, it shows all tasks of this client, and with ``"all"`` all tasks in the
+            history. You can also name tasks as for `wait`, or give a query as for `db_query`,
+            such as ``{"submitted": {"$gt": yesterday}}``.
 
         Raises
         ------
@@ -1232,10 +1261,14 @@ class Client:
         It also has the failures, the engines and the versions of all packages. It needs no
         other file and no network, so you can send it to a colleague.
 
+        Guide: docs/performance.md
+
         Parameters
         ----------
+        path
+            The page is written to this file.
         tasks
-            As in `timeline`.
+            Choose the tasks as for `timeline`.
         """
         from parallelz.client.performance.report import write_client_report  # slow to import
         from parallelz.client.showing import show_link
@@ -1258,18 +1291,21 @@ class Client:
         dask does not notice if one dies. It ends when you call `stop_dask`, when you close this
         client, when your program ends, or with the cluster.
 
+        Guide: docs/integrations.md#dask
+
         Parameters
         ----------
         targets
-            The engines. Their workers start later if they are busy now.
+            Each of these engines gets a worker. If an engine is busy now, its worker starts
+            later.
         port
-            Port of dask's scheduler. 0: any free port.
+            dask's scheduler listens on this port. 0 means any free port.
         nanny
-            Whether dask restarts workers that die or use too much memory.
+            If True, dask restarts workers that die or use too much memory.
         scheduler_args, worker_args
-            For ``distributed.Scheduler`` and ``distributed.Worker``, such as ``nthreads=1`` and
-            ``memory_limit="4GB"``. By default, the workers share the cores and the memory of
-            their host.
+            These arguments go to ``distributed.Scheduler`` and ``distributed.Worker``. Examples
+            are ``nthreads=1`` and ``memory_limit="4GB"``. By default, the workers share the
+            cores and the memory of their host.
 
         Returns
         -------
@@ -1307,13 +1343,15 @@ class Client:
         can keep using. Ray ends when you call `stop_ray`, when you close this client, when your
         program ends, or with the cluster.
 
+        Guide: docs/integrations.md#ray
+
         Parameters
         ----------
         targets
-            The engines whose hosts take part. With some of the engines of a host, Ray gets
-            their part of its cores.
+            The hosts of these engines take part. If you name only some engines of a host, Ray
+            gets their share of its cores.
         init_args
-            For ``ray.init`` in this program, such as ``runtime_env``.
+            These arguments, such as ``runtime_env``, go to ``ray.init`` in this program.
 
         Returns
         -------
@@ -1394,8 +1432,11 @@ class Client:
 
         Parameters
         ----------
+        msg_ids
+            Give task ids, indices of `history`, AsyncResults, or a list of these.
         status_only
-            False: also return the results of finished tasks by id, or their exceptions.
+            If False, the dict also has the result or exception of each finished task, under its
+            id.
 
         Returns
         -------
@@ -1515,14 +1556,17 @@ class Client:
     def purge_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
         """Delete finished tasks from the history and from this client.
 
+        Guide: docs/reference/history.md
+
         Parameters
         ----------
         jobs
-            The tasks, which may belong to any client. ``"all"``: all finished tasks. Unknown
-            ids are ignored, because another client or the limits of the history may have
-            deleted them.
+            These tasks are deleted. They may belong to any client, and ``"all"`` means all
+            finished tasks. Unknown ids are ignored, because another client or the limits of the
+            history may have deleted them.
         targets
-            Only delete tasks that ended on these engines, which may have left.
+            If you name engines, only the tasks that ended on them are deleted. These engines
+            may have left.
 
         Raises
         ------
@@ -1557,9 +1601,10 @@ class Client:
         Parameters
         ----------
         jobs
-            The tasks. ``"all"``: all finished tasks. Unknown ids are ignored.
+            These tasks are deleted, and ``"all"`` means all finished tasks. Unknown ids are
+            ignored.
         targets
-            Only delete tasks that ended on these engines.
+            If you name engines, only the tasks that ended on them are deleted.
 
         Raises
         ------

@@ -223,11 +223,12 @@ class Cluster:
         False turns all preloading off (default: numpy, scipy, pandas and similar libraries, if
         the program that starts the engines has imported them).
     profile, profile_dir
-        Name of the IPython profile, or its directory. It is created if it does not exist.
+        Give the name of an IPython profile, or its directory. The profile holds the cluster's
+        configuration, logs and history. It is created if it does not exist.
     cluster_id
-        Distinguishes clusters in one profile. "": the default cluster, which `Client()` finds;
-        starting it twice is an error. None: the default cluster, or ``2``, ``3``, ... if that
-        is running.
+        This id tells several clusters of one profile apart. ``""`` is the default cluster,
+        which ``Client()`` finds, and starting it twice is an error. With None, this becomes the
+        default cluster, or gets the id ``2``, ``3``, ... if that one is running.
     host
         Start the whole cluster on this host, ``[user@]host[:port]``, through one SSH login
         (docs/laptop.md). All paths, the profile and its configuration are then those of that
@@ -240,26 +241,27 @@ class Cluster:
         The default Python is the one that `setup` activates, or else the same path as here,
         or else ``python3``.
     launcher_options
-        Options for the launcher of the engines. Its page in the documentation lists them.
-        ``local`` has none.
+        These options go to the launcher of the engines. Its guide lists them; see docs/batch.md
+        or docs/ssh.md. The launcher ``local`` has none.
     controller_launcher_options
-        Options for the launcher of the controller, such as ``{"host": "login1"}`` for ``ssh``.
+        These options go to the launcher of the controller, such as ``{"host": "login1"}`` for
+        ``ssh``.
     shutdown_atexit
-        Whether the cluster ends with this process, even if that is killed. If not, the
-        controller is not restarted when it dies after the end of this process. To keep it
-        restarted, use ``ipclusterz start --daemonize``.
+        By default, the cluster ends with this process, even if the process is killed. If False,
+        it keeps running, but nothing restarts its controller once this process has ended. For a
+        lasting cluster that has such restarts, use ``ipclusterz start --daemonize``.
     config
-        Settings by section, such as ``{"Slurm": {"queue": "long"}}``. They override the
-        configuration files.
+        These settings override the configuration files. Give them by section, as in
+        ``{"Slurm": {"queue": "long"}}``.
     load_profile
-        Whether to read the configuration files.
+        If False, the configuration files are not read.
 
     Attributes
     ----------
     cluster_id
-        The chosen id. "" before the start if it was None.
+        This is the id of the cluster. If you have passed None, it is ``""`` until the start.
     profile_dir
-        Absolute path of the profile directory.
+        This is the absolute path of the profile's directory.
     """
 
     cluster_id = _OfControl[str]()
@@ -364,11 +366,12 @@ class Cluster:
         Parameters
         ----------
         file
-            Its cluster file. None: the file for `profile` (or `profile_dir`) and `cluster_id`.
+            This is the path of the cluster's file. By default, `profile` (or `profile_dir`) and
+            `cluster_id` choose the cluster.
         host, python, setup
-            Where to log in, if the cluster runs on another host; see `Client`.
+            These say where to log in if the cluster runs on another host; see `Client`.
         config, load_profile
-            The same as for `Cluster`, for engines that are added.
+            These mean the same as for `Cluster`, and apply to the engines that you add.
 
         Raises
         ------

@@ -119,12 +119,23 @@ def depend(
 ) -> Callable[[Callable[P, R]], dependent[P, R]]:
     """Decorate a function so that it runs only on engines where ``f(*args, **kwargs)`` holds.
 
+    >>> import shutil
+    >>> @parallelz.depend(lambda: shutil.disk_usage(".").free > 1000)
+    ... def double(x):
+    ...     return 2 * x
+    >>> rc.load_balanced_view().apply_sync(double, 21)
+    42
+
+    Guide: docs/scheduling.md#choosing-engines
+
     Parameters
     ----------
     f
-        The condition, called on the engine before each run. If it returns exactly False, the
-        task moves to an engine that has not tried it. If there is none, it ends with
+        The engine calls this condition before each run. If it returns exactly False, the task
+        moves to an engine that has not tried it. If there is none, the task ends with
         `ImpossibleDependency`.
+    *args, **kwargs
+        These arguments go to the condition.
     """
     return lambda task: dependent(task, f, *args, **kwargs)
 

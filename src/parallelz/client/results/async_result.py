@@ -343,12 +343,14 @@ class AsyncResult(Future[R]):
         tasks cannot start, the bar says why. What they print appears as it arrives, and so
         does the first failure.
 
+        Guide: docs/results.md#waiting
+
         Parameters
         ----------
         interval
-            Seconds from one update of the bar to the next.
-        return_when
-            As in `wait`.
+            The bar is updated at intervals of this many seconds.
+        timeout, return_when
+            These mean the same as for `wait`.
         """
         limit_s, period_s = limit_of(timeout), limit_of(interval) or PERIOD_S
         self._news = news = self._news or News(self)  # a later wait repeats no output
@@ -982,13 +984,16 @@ class AsyncResult(Future[R]):
     def display_outputs(self, groupby: GroupBy = "type", *, result_only: bool = False) -> None:
         """Wait, then show what the tasks printed and displayed, and the results of cells.
 
+        Guide: docs/output.md
+
         Parameters
         ----------
         groupby
-            ``"type"``: first all stdout, then all stderr, then everything displayed.
-            ``"engine"`` or ``"order"``: one task after the other.
+            With ``"type"``, you see the stdout of all tasks first, then their stderr, and then
+            everything that they displayed. With ``"engine"`` or ``"order"``, you see one task
+            after the other.
         result_only
-            Show only the values of the last expressions.
+            If True, only the values of the last expressions are shown.
         """
         self.wait()
         show_outputs(self._all_metadata(), groupby, result_only=result_only)
@@ -1000,11 +1005,13 @@ class AsyncResult(Future[R]):
 
         If a task has stopped at a breakpoint, open it there. If neither has happened yet, wait.
 
+        Guide: docs/debugging.md
+
         Parameters
         ----------
         index
-            The index of the result to look at: of an item of a map, or of an engine. None: the
-            first that has failed or stopped.
+            The debugger opens for the result with this index, which is an item of a map or an
+            engine. By default, it opens for the first that has failed or stopped.
 
         Raises
         ------
@@ -1043,7 +1050,8 @@ class AsyncResult(Future[R]):
         Parameters
         ----------
         timeout
-            Seconds. None or a negative number: no limit.
+            After this many seconds, this returns False. None or a negative number means no
+            limit.
         """
         return self._wait_until(lambda: self._has_arrived() and self.sent, limit_of(timeout))
 

@@ -96,38 +96,38 @@ class LoadBalancedView(TypedView):
     Attributes
     ----------
     after
-        A task starts only after these tasks have ended. Give a task id, an `AsyncResult`, a
-        `Dependency`, or a collection of these.
+        A task starts only after these tasks have succeeded. Give a task id, an `AsyncResult`,
+        or a collection of these. With a `Dependency`, a task can also wait for a failure.
     follow
         This works like `after`, and the task also runs on an engine that ran one of these
         tasks.
-    timeout
+    timeout : float or None
         A task may wait for an engine for this many seconds. None or 0 means no limit.
-    retries
+    retries : int
         A failed task runs again up to this many times, on another host or engine if there is
         one. The default is 0.
-    retry_delay
+    retry_delay : float
         The first retry waits for this many seconds. The delay doubles with each retry.
-    max_runtime
+    max_runtime : float or None
         A task that runs for longer than this many seconds is stopped. The time that its data
         takes to reach the engine counts, too. None or 0 means no limit.
-    priority
+    priority : int
         Tasks with a higher priority start first, and those with equal priority start in order.
         It is an integer, and 0 by default.
-    labels
+    labels : Sequence[str] or str
         Tasks run only on engines that were started with all of these labels. A string counts as
         one label.
-    resources
+    resources : Mapping[str, float]
         Tasks run only on engines that were started with at least these amounts, such as
         ``{"gpu": 1}``. A task does not use them up, because an engine runs one task at a time.
-    cores
+    cores : int or None
         Each task gets this many cores of its host, and other engines there stay idle to make
         room. The task's thread pools and programs get this number; see `parallelz.cores`. By
         default, a task has its engine's share of the cores.
-    memory
+    memory : int, str or None
         Each task reserves this much memory on its host. Give a number of bytes, or a size such
         as ``"30GB"``.
-    max_running
+    max_running : int or None
         At most this many tasks with the view's `label` run at once, counting those of all
         clients. Without a label, the limit applies to the tasks of the same function. By
         default, there is no limit.
@@ -200,11 +200,11 @@ class LoadBalancedView(TypedView):
         Parameters
         ----------
         graph
-            A networkx ``DiGraph``, or a dict with the predecessors of each node. It must not
-            have cycles.
+            Give a networkx ``DiGraph``, or a dict with the predecessors of each node. The graph
+            must not have cycles.
         jobs
-            A function without arguments for each node. Use `functools.partial` to add
-            arguments. Then each function is sent only once to an engine.
+            This dict has a function without arguments for each node. Use `functools.partial` to
+            add arguments, because the function is then sent only once to each engine.
 
         Returns
         -------

@@ -149,14 +149,23 @@ def remote(
 ) -> Callable[[Callable[P, R]], RemoteFunction[P, R]]:
     """Return a decorator that runs each call of a function on the engines of a view.
 
+    >>> @parallelz.remote(rc[:], block=True)
+    ... def double(x):
+    ...     return 2 * x
+    >>> double(21)  # on each engine
+    [42, 42]
+
+    Guide: docs/balanced.md#decorators
+
     Parameters
     ----------
     view
-        A view, or a client, which means all of its engines.
+        The function runs on the engines of this view. A client stands for all of its engines.
     block
-        Whether to wait for the result. None: as in the view at the time of the call.
+        If True, each call waits and returns its result. If False, it returns an `AsyncResult`.
+        By default, the view's ``block`` at the time of the call decides.
     **flags
-        Options of the view for these calls.
+        These options of the view apply to the function's calls.
     """
     return lambda f: RemoteFunction(_view_of(view), f, block=block, **flags)
 
@@ -177,22 +186,33 @@ def parallel(
     calls the function for each item instead. With a ``seed``, each part has one item, so that
     the result does not depend on the number of engines.
 
+    >>> @parallelz.parallel(rc[:], block=True)
+    ... def doubled(part):  # each engine gets a part of the list
+    ...     return [2 * x for x in part]
+    >>> doubled([1, 2, 3, 4])
+    [2, 4, 6, 8]
+
+    Guide: docs/balanced.md#decorators
+
     Parameters
     ----------
     view
-        A view, or a client, which means all of its engines.
+        The function runs on the engines of this view. A client stands for all of its engines.
     dist
-        How to divide the arguments: ``"b"`` into blocks, ``"r"`` round-robin.
+        With ``"b"``, each part is a block of neighbouring items. With ``"r"``, the items are
+        dealt out round-robin.
     block
-        Whether to wait for the result. None: as in the view at the time of the call.
+        If True, each call waits and returns its result. If False, it returns an `AsyncResult`.
+        By default, the view's ``block`` at the time of the call decides.
     ordered
-        Whether iterating over the result of ``f.map`` keeps the order of the input.
+        If False, iterating over the result of ``f.map`` yields the items as they finish.
     chunksize
-        Items per part. None: one part per engine; in ``f.map``, the same as in `View.map`.
+        Each part has this many items. By default, there is one part for each engine, and
+        ``f.map`` divides its items as `View.map` does.
     return_exceptions
-        Return exceptions in place of results instead of raising them.
+        If True, you get the exception in place of each result that has failed.
     **flags
-        Options of the view for these calls.
+        These options of the view apply to the function's calls.
     """
     return lambda f: ParallelFunction(
         _view_of(view),

@@ -132,12 +132,12 @@ class View(ABC):
         argument.
     track
         This has no effect, because `AsyncResult.sent` always works.
-    label
+    label : str
         This string is stored with the tasks, also in the history. By default, it is empty.
-    tags
+    tags : Mapping
         This small dictionary of strings and numbers is stored with the tasks. A query finds
         them with ``{"tags.NAME": value}``. Names consist of letters, digits, - and _.
-    keep
+    keep : bool
         If True, large results of engines on other hosts stay there until you call ``get``.
     """
 
