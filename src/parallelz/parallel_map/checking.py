@@ -23,7 +23,11 @@ from parallelz.warning_categories import CorrectnessWarning
 
 CALLS_MAX = 12
 REPEATING_S = 2.0
-"""Without a seed, two calls may agree by chance, so quick items that differ run more often."""
+"""How long to repeat an item whose result differs from the map's, if there is no seed.
+
+The repeats show whether the result is random. Two are not enough, because they may agree by
+chance.
+"""
 
 PATIENCE_S = 5.0
 NAMED_MAX = 3  # parts that were not compared
@@ -135,7 +139,11 @@ class Check:
 
 
 def chosen_items(total: int, count: int, cached: set[int]) -> list[int]:
-    """Spread numbers over a map, with the last one, and both cached and computed ones."""
+    """Return the indices of `count` items to check, spread evenly over `total` items.
+
+    The last item is always among them. If several are chosen, and only some results have come
+    from the cache, both a cached and a computed item are included.
+    """
     count = min(count, total)
     if count == 1:
         return [total - 1]

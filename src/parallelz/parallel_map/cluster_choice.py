@@ -26,7 +26,7 @@ HOST_RETRIES = 3  # for the items of a cached map, which its next run would repe
 
 
 class CacheMiss(Exception):
-    """A map on `ClusterChoice.no_workers` has something to compute."""
+    """Raised by a map on `ClusterChoice.no_workers` if a result is not in the cache."""
 
 
 class ClusterChoice:
@@ -48,7 +48,10 @@ class ClusterChoice:
             start_notice.note_map(time.monotonic() - began_s, work_s)
 
     def may_spare_jobs(self) -> bool:
-        """Return whether to try the cache with `no_workers` first."""
+        """Return whether to look for all results in the cache before submitting batch jobs.
+
+        If they are all there, the map need not wait in the queue; see `no_workers`.
+        """
         if (
             self._destination.block
             or self._destination.is_local

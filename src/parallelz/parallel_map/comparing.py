@@ -19,14 +19,17 @@ _DISCRETE = frozenset([bool, int, str, bytes, type(None)])
 
 
 class Difference(NamedTuple):
-    """One part of a result.
+    """A part of a result in which the map and a plain call in the program disagree.
 
     Attributes
     ----------
     place
-        How to get it from the result, such as ``['fit'].slope``.
+        The expression that leads from the result to this part, such as ``['fit'].slope``.
+    mapped, plain
+        The values of the part from the map, and from the plain call.
     varies
-        Whether the plain calls disagree with each other, so that the difference means nothing.
+        Whether the plain calls also disagree with each other, so that the difference means
+        nothing.
     """
 
     place: str
@@ -94,7 +97,10 @@ def _kind_of(value: Value) -> object:
 
 
 def _parts_of(value: Value) -> dict[str, Value]:
-    """Return the parts by their places; none for a value that is compared as a whole."""
+    """Return the parts of a value under keys such as ``[0]`` or ``.slope``.
+
+    The dict is empty for a value that is compared as a whole.
+    """
     if type(value) in _DISCRETE or isinstance(value, float | complex | Enum) or _is_code(value):
         return {}
     if isinstance(value, Mapping):

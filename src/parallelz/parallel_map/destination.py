@@ -30,25 +30,29 @@ from parallelz.warning_categories import ClusterWarning
 
 
 class Destination:
-    """What one map and its surroundings say about where it runs.
+    """Where one map runs, and on how many workers.
+
+    This follows from the map's arguments, an enclosing block of `using`, and the environment
+    variable ``PARALLELZ_MAP_OPTIONS``.
 
     Parameters
     ----------
     count
-        The number of its items. None: that is not known.
+        The number of items, or None if that is not known.
 
     Attributes
     ----------
     call
-        The map, with the seed that it gets inside a seeded task.
+        The arguments of the map. Inside a seeded task, they include a derived seed.
     block
-        The block of `using` whose engines it takes, if any.
+        The block of `using` whose engines run the map, or None.
     options
-        Otherwise, the arguments of its `Cluster`.
+        The arguments for the map's own `Cluster`, if there is no such block.
     is_local
-        Whether it starts its own workers on this computer.
+        Whether the map starts its own workers on this computer.
     n
-        How many workers it wants, however few items it has. Negative: as in `map`.
+        The number of workers that was asked for, even if there are fewer items. It stays
+        negative if the size of the cluster is not known yet: -1 is all engines, -2 all but one.
     """
 
     def __init__(self, call: MapCall, count: int | None) -> None:
@@ -77,7 +81,11 @@ class Destination:
 
 
 def _warn_of_unused_destination(cluster_options: Mapping[str, Any] | None) -> None:
-    """Warn if a map leaves the user's cluster by accident, and so may take a login node."""
+    """Warn if a map probably ignores the user's cluster by accident.
+
+    That happens if `using` was called without ``with``, or if `cluster_options` replace the
+    block or the environment variable. The map might then occupy a login node.
+    """
     if cluster_options is not None and names_a_destination(cluster_options):
         return
     warn_of_unentered()

@@ -29,7 +29,11 @@ def names_a_destination(options: Mapping[str, Any]) -> bool:
 
 
 def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return options for `Cluster`, in which ``n=-1`` has meant the same as for a map."""
+    """Return a copy of the options that `Cluster` accepts, although `n` may be negative.
+
+    For local workers, -1 becomes the number of cores, -2 one less, and so on. For other
+    workers, a negative `n` is removed.
+    """
     n = integer_of(options.get("n"))
     if n is None or n >= 0:
         return dict(options)

@@ -1,4 +1,8 @@
-"""Explains the errors of a map whose workers would be forks, but for a library's threads."""
+"""Explains errors that a map gets because a library's threads have prevented forks.
+
+For example, once polars runs threads, workers are new processes, which lack the program's open
+files. The resulting error gets a note that names polars as the cause.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,10 @@ _OF_NEW_PROCESSES = re.compile(r"did not send|not sent|pickle|read-only|Bad file
 
 
 class LostForks:
-    """Names the library in those errors of a ``with`` block that forks may have avoided."""
+    """A context manager that adds such a note to errors which forks might have avoided.
+
+    It does nothing unless `blame` was called.
+    """
 
     def __init__(self) -> None:
         self._note = ""

@@ -1,4 +1,4 @@
-"""Completes the exception that ends a map with where the work stood."""
+"""Adds notes to the exception that ends a map: which item failed, or had run longest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Knows which block of `using` the program is in, without importing what blocks need."""
+"""Tracks which ``with parallelz.using():`` block the program is in.
+
+This is separate from `using`, so that a map can ask without the slow import of the client.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,17 @@ if TYPE_CHECKING:
 
 
 class Block(NamedTuple):
-    """The engines of `using`, the most that it can have, and the process that entered it."""
+    """An open block of `using`.
+
+    Attributes
+    ----------
+    workers
+        The engines that run its maps.
+    size_max
+        The most engines that it can have, or infinity if that is not known.
+    pid
+        The process that has entered the block. Forks of that process are outside of it.
+    """
 
     workers: Workers
     size_max: float

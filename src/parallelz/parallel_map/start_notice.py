@@ -1,4 +1,4 @@
-"""Names `using` once, when many maps have spent most of their time on starting."""
+"""Suggests `using` once, if a loop of maps spends most of its time on starting workers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from parallelz.system.python.lending import is_on_engine
 MAPS_MIN = 10
 LOST_MIN_S = 5.0
 MAPS_MAX = 25
-"""So many maps are a loop, which goes on losing time even if each start is quick."""
+"""After so many such maps, the notice comes even if they have lost less than `LOST_MIN_S`."""
 
 
 class StartNotice:

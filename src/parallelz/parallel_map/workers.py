@@ -1,4 +1,4 @@
-"""The engines that maps run on, from the connection to their end."""
+"""Connects a map to the engines of its cluster, and shuts both down when it ends."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from parallelz.system.unsharing.files import OpenFiles
 
 
 class Workers(NamedTuple):
-    """Where a map runs.
+    """The engines that run a map, as a balanced view.
 
     Attributes
     ----------
     grace_s
-        How long a cancelled task may go on before its engine is replaced.
+        How long a cancelled task may keep running before its engine is replaced.
     files
-        Those of the program, if the engines are its forks.
+        The open files that the engines have inherited, if they are forks of the program.
     """
 
     view: LoadBalancedView
@@ -44,7 +44,7 @@ class Workers(NamedTuple):
 
     @property
     def connection(self) -> Connection:
-        """That of the view."""
+        """The view's connection to the controller."""
         return self.view._connection
 
     def check(self, f: Callable[..., object], sequences: Sequence[Iterable[object]]) -> None:
@@ -67,9 +67,19 @@ def serving(
     heritage: Heritage | None = None,
     before_close: Callable[[Client], object] = lambda _: None,
 ) -> Iterator[Workers]:
-    """Connect to a cluster that has started. Without an error, its workers flush at the end.
+    """Connect a client to a running cluster, yield its engines, and shut both down.
 
-    This takes over `started`, and closes it in a thread, which Ctrl-C cannot interrupt.
+    If the block ends without an error, the workers first flush what tasks have left in buffers.
+
+    Parameters
+    ----------
+    started
+        Holds what must be closed at the end, such as the cluster. This function takes over its
+        callbacks, and runs them in a thread, where Ctrl-C cannot interrupt them.
+    heritage
+        What the engines have inherited, if they are forks of the program.
+    before_close
+        Called with the client just before that is closed.
     """
     ended = "the map or its `using` block has ended"
     client = started.enter_context(own.connected(ended, needs_all=False))

@@ -1,4 +1,8 @@
-"""The memory that a program shares with its bare forks: who runs what, and plain numbers."""
+"""Shared memory in which the workers of a map report their progress to the program.
+
+The workers are *bare forks*: processes that the program forks itself, without a cluster. A
+result that is a single number is stored here, too, so it needs neither a pickle nor a message.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +15,21 @@ from typing import Any
 from parallelz.serialize.reducers.table import serializers
 
 UNFINISHED, RECORDED, FIRST_NUMBER = range(3)
-"""The states of a task. From `FIRST_NUMBER` on, a state also says which type its number has."""
+"""The states of a task.
+
+`RECORDED` means that its result or error is in the worker's file of records. A state from
+`FIRST_NUMBER` on means that the result is a number on the board, and tells its type.
+"""
 
 TASK, STARTED_S, BUSY_S, PID, IS_DEBUGGED = range(5)
-"""The fields of a worker's row: its latest task, when that started (`time.monotonic`), how long
-the worker had run tasks when it found no more, its pid, and whether it has the terminal."""
+"""The indices in a worker's row of the board.
+
+- TASK: the number of the task that it has started last.
+- STARTED_S: when that task started, by `time.monotonic`.
+- BUSY_S: how long the worker has worked in all. It sets this when no task is left.
+- PID: its process id, or 0 after it has exited.
+- IS_DEBUGGED: whether its debugger is using the terminal.
+"""
 
 NO_TASK = -1
 
@@ -24,16 +38,17 @@ _CELL_BYTES = 8
 
 
 class Board:
-    """The state of each task and worker. Create it before the fork.
+    """The state of each task and worker of a map. Create it before the fork.
 
     Attributes
     ----------
     states
-        One for each task. A worker sets it after it has stored the result.
+        One byte for each task. A worker sets it after it has stored the result.
     is_stopped
-        Its only item is true once no further task may start.
+        One byte. After it is set, workers start no further task.
     cells
-        By the type of a result: its state, and where it is stored under the number of its task.
+        For each type of number, a pair: the state that marks a result of this type, and the
+        array in which a worker stores such a result, at the index of its task.
     """
 
     def __init__(self, task_count: int, worker_count: int) -> None:
@@ -48,11 +63,14 @@ class Board:
         }
 
     def row_of(self, worker: int) -> Any:  # noqa: ANN401 - a view of floats
-        """Return the fields of a worker."""
+        """Return a worker's row, a writable array with the indices `TASK`, `PID` and so on."""
         return self._rows[worker * _ROW_LENGTH : (worker + 1) * _ROW_LENGTH]
 
     def copy_numbers(self, states: bytes, values: list[object]) -> None:
-        """Put the numbers of the tasks that have these states into their places in a list."""
+        """Set ``values[task]`` for each task whose result is a number on the board.
+
+        `states` is a copy of `Board.states`, which workers may still be changing.
+        """
         for kind, (state, cells) in self.cells.items():
             if state in states:
                 is_of_kind = states.translate(bytes(state) + b"\1" + bytes(255 - state))
@@ -67,7 +85,7 @@ def shared_bytes(nbytes: int) -> memoryview:
 
 
 def _number_codes() -> dict[type, Any]:
-    """Return the types whose values survive a cell, with the codes of `memoryview.cast`."""
+    """Return the types of numbers that 8 bytes store exactly, with their `struct` codes."""
     codes: dict[type, str] = {float: "d", int: "q", bool: "q"}
     if hasattr(numpy := sys.modules.get("numpy"), "float64"):
         codes |= {getattr(numpy, name): "d" for name in ("float64", "float32", "bool_")}

@@ -37,7 +37,10 @@ def stop_at(
 
 
 class _TerminalDebugger(pdb.Pdb):
-    """Has the terminal from a prompt until the user continues, or the task ends."""
+    """A pdb that locks the terminal, so that only one worker at a time shows a prompt.
+
+    It holds the lock from its first prompt until the user continues, or the task ends.
+    """
 
     def __init__(self, terminal: int, lock: int, row: Any, writer: RecordWriter) -> None:  # noqa: ANN401
         keys = open(terminal, closefd=False)  # noqa: SIM115 - both last as long as the worker

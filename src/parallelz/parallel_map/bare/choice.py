@@ -1,7 +1,9 @@
-"""Says whether a map can run on bare forks. The answer never depends on times or earlier maps.
+"""Decides whether the program can fork the workers of a map itself, without a cluster.
 
-Where a guess sends a map to the cluster, it only starts more slowly. Where a guess misses
-something, the worker has a simpler version of the feature.
+The answer never depends on timings or on earlier maps. Some checks are guesses from names in
+the code, and a wrong guess does no harm. If a map goes to a cluster needlessly, it only starts
+more slowly. If a check misses something, such as a `breakpoint` in a library, the forked worker
+has a simpler version of that feature.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ _THREADED_LIBRARIES = ("polars", "jax", "tensorflow", "duckdb")
 
 
 def why_not_bare(destination: Destination) -> str:
-    """Return why a map needs a cluster, as far as that shows without a look at its data."""
+    """Return the reason why a map needs a cluster, or "" if bare forks may run it.
+
+    This checks only the options and the code. `TaskData` may still refuse the items later.
+    """
     call = destination.call
     if destination.block is not None:
         return "it is in a block of `using`"

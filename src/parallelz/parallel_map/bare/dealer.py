@@ -26,7 +26,10 @@ _FULL = _SPAN // 2
 
 
 class Dealer:
-    """Deals the numbers below `count`. Create it before the fork, and close it afterwards."""
+    """Gives each number in ``range(count)`` to exactly one of the forked workers.
+
+    Create it before the fork, and close it after the map.
+    """
 
     def __init__(self, count: int, worker_count: int) -> None:
         files = (new_memory_file("parallelz-tasks") for _ in range(worker_count + 1))
@@ -35,7 +38,7 @@ class Dealer:
 
     @property
     def descriptors(self) -> list[int]:
-        """Those that each worker needs."""
+        """The file descriptors of the shared counters, which each worker must keep open."""
         return [each.file.fd for each in (self._next, *self._blocks)]
 
     def has_tasks(self) -> bool:
@@ -43,14 +46,18 @@ class Dealer:
         return self._next.add(0) < self._count or any(map(_has_tasks, self._blocks))
 
     def begin_again(self, count: int) -> None:
-        """Deal the numbers below another count, while no worker runs."""
+        """Start again with ``range(count)``. Call this only while no worker is running."""
         self._count = count
         self._next.set(0)
         for block in self._blocks:
             block.set(_FULL)
 
     def numbers_for(self, worker: int) -> Iterator[int]:
-        """In a worker: take one number after another, each only when it is asked for."""
+        """Yield the numbers of the tasks that a worker should run. Call this in that worker.
+
+        A number is claimed only when the worker asks for it, so other workers can take all that
+        this one has not started.
+        """
         own, size = self._blocks[worker], 1
         yield from _stolen_from(own)  # what a crashed predecessor has left
         while (first := self._next.add(size) - size) < self._count:

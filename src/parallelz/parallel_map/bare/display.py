@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 PERIOD_S = 0.1
 
 PATIENCE_S = 1.0
-"""A shorter map needs no early word about a failure."""
+"""With ``return_exceptions=True``, the first failure is shown once a map has run so long."""
 
 
 class Display:

@@ -49,7 +49,11 @@ def rebuilt(job: Job, child: Child, failed: FailedItem) -> Exception:
 
 
 def raised(job: Job, child: Child, task: int, failed: FailedItem, place: int) -> Failure:
-    """Return the failure of a task that has raised an error; -1: not at a place in a chunk."""
+    """Return the failure of a task whose function has raised an error.
+
+    `place` is the index of the failed item in the task's chunk. With -1, the failure concerns
+    all items of the task.
+    """
     items = job.items_of(task)
     items = items if place < 0 else items[place : place + 1]
     return _failure(job, rebuilt(job, child, failed), failed.error, items)
@@ -98,7 +102,7 @@ def _failure(job: Job, error: Exception, info: ErrorInfo, items: range) -> Failu
 
 
 def note_longest_task(error: BaseException, job: Job, children: Sequence[Child]) -> None:
-    """Show on an error which task has run longest, and the lines at which it is."""
+    """Add a note to an error that names the longest-running task, and shows its stack."""
     busy = (each for each in children if each.task != NO_TASK)
     if not (running := [each for each in busy if job.board.states[each.task] == UNFINISHED]):
         return

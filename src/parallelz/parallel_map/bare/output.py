@@ -30,7 +30,10 @@ if TYPE_CHECKING:
     from parallelz.client.results.output.echo import OutputEcho
 
 READ_BYTES_MAX = 16 * STREAM_LENGTH_MAX
-"""If a worker is twice as far ahead of the program, the middle of its text is left out."""
+"""The limit for one read of a worker's output.
+
+If the worker has written more than twice this since the last read, the middle is left out.
+"""
 
 _KINDS = ("stdout", "stderr")
 _MARK = b"\x1e\x1f%d\x1e\0"  # see `last_words` for the zero
@@ -39,7 +42,7 @@ _PARTIAL_MARK = re.compile("\x1e(\x1f[0-9]*)?\\Z")
 
 
 class TaskMarks:
-    """In a worker: leads its output to two files, and marks the end of each task's text."""
+    """Redirects a worker's stdout and stderr to two files, and marks where each task ends."""
 
     def __init__(self, stdout: int, stderr: int) -> None:
         self._sizes = {stdout: 0, stderr: 0}
@@ -55,7 +58,7 @@ class TaskMarks:
         sys.stdout, sys.stderr = _unbuffered(1), _unbuffered(2)
 
     def end_task(self, task: int) -> None:
-        """Append a mark to each file that has grown."""
+        """Append the number of a finished task to each file to which the task has written."""
         for file, size in self._sizes.items():
             if (now := os.lseek(file, 0, os.SEEK_END)) != size:
                 self._sizes[file] = now + os.write(file, _MARK % task)
@@ -77,7 +80,7 @@ def _unbuffered(fd: int) -> io.TextIOWrapper:
 
 
 class WorkerStream:
-    """In the program: one of the two files of a worker."""
+    """Reads the stdout or stderr of one worker from its file, in the program."""
 
     def __init__(self, kind: str, file: int) -> None:
         self.kind, self._file = kind, OutputFile(file, READ_BYTES_MAX)
@@ -86,11 +89,15 @@ class WorkerStream:
 
     @property
     def unfinished_lines(self) -> list[str]:
-        """What the running task may still add to or overwrite."""
+        """The text that the running task may still extend or overwrite, such as a bar."""
         return (self._line + self._changing.text).splitlines()
 
     def read(self, running: int, *, is_last: bool) -> Iterator[tuple[int, str, str]]:
-        """Yield each task, the kind and its new text; whole lines until the task has ended."""
+        """Yield the new output as ``(task, kind, text)``, where `kind` is "stdout" or "stderr".
+
+        `running` is the task that the worker runs now. Of its text, only complete lines are
+        yielded, unless `is_last` says that the worker has exited.
+        """
         text = self._partial_mark
         if self._file.has_news():
             head, skipped, rest = self._file.read()

@@ -23,11 +23,16 @@ from parallelz.system.memory.memory_files import free_range
 from parallelz.system.processes.fork_links import append_parts, read_into
 
 ITEM, HEAD, FRAMES, MESSAGE = range(4)
-"""The kinds of records: a small result from `ItemPickler`, the head of the items that follow, a
-result with its frames, and a pickled tuple, whose first item says what it is about."""
+"""The kinds of records.
+
+- ITEM: a small result, as pickled by `ItemPickler`.
+- HEAD: the start that the pickles of the following items have in common, with their classes.
+- FRAMES: a larger result, with its out-of-band buffers.
+- MESSAGE: a pickled tuple whose first element is a topic, such as "failure" or "warning".
+"""
 
 WAKE_BYTES = 256 * 1024
-"""With less unread data, the program need not look before its next turn."""
+"""A worker wakes the program after writing so many bytes. Less waits for the next poll."""
 
 _HEADER = struct.Struct("=BqQ")  # the kind, the task, and the length of the rest
 _LENGTH = struct.Struct("=Q")
@@ -50,14 +55,16 @@ class Staging:
 
 
 class RecordWriter:
-    """Appends the records of a worker. Only `tell` is for other threads, too.
+    """Appends the results and messages of a worker to its file.
+
+    Only `tell` may be called from other threads.
 
     Parameters
     ----------
     file
-        A descriptor that appends.
+        A descriptor of the file, opened for appending.
     bell
-        A pipe that wakes the program.
+        The writing end of a pipe. A byte in that pipe wakes the program.
     """
 
     def __init__(self, file: int, staging: Staging, bell: int) -> None:
@@ -84,7 +91,7 @@ class RecordWriter:
             self._staged_length[0] = 0
 
     def write_head(self, head: bytes) -> None:
-        """Append what belongs in front of the next items."""
+        """Append the common start of the pickles that `write_item` is going to write."""
         self.flush()
         self._write(HEAD, 0, [head])
 
@@ -117,12 +124,15 @@ class RecordWriter:
             os.write(self._bell, b"\0")
 
     def disown(self) -> None:
-        """Prepare a process that a task has forked, which may still log or warn."""
+        """Make the writer safe to use in a process that a task has forked.
+
+        Such a process may still log or warn. It gets a new lock, and does not wake the program.
+        """
         self._lock, self._bell = threading.RLock(), -1
 
 
 class Records(NamedTuple):
-    """Records of one kind that follow each other. Only items come in groups."""
+    """Consecutive records of one kind. Only those of the kind `ITEM` come several at once."""
 
     kind: int
     tasks: list[int]
@@ -131,12 +141,12 @@ class Records(NamedTuple):
 
 
 class RecordReader:
-    """Reads the records of one worker.
+    """Reads the results and messages of one worker, in the program.
 
     Attributes
     ----------
     head
-        What belongs in front of the items that `read` has just yielded.
+        The common start of the pickles that `read` has just yielded, which `load_items` needs.
     """
 
     def __init__(self, file: int, staging: Staging) -> None:
@@ -145,9 +155,11 @@ class RecordReader:
         self.head = b""
 
     def read(self, *, has_ended: bool) -> Iterator[Records]:
-        """Yield the complete records that are new; if the worker has ended, staged ones, too.
+        """Yield the complete records that have not been read yet.
 
-        If the caller does not ask for the next ones, as after Ctrl-C, it gets the same again.
+        With `has_ended`, this includes the results that the worker has left in its `Staging`
+        area. Records count as read only when the caller resumes the generator. So if Ctrl-C
+        interrupts the caller, the next call yields the same records again.
         """
         size = os.fstat(self._file).st_size
         while found := self._next(size):

@@ -60,26 +60,30 @@ from parallelz.system.unsharing.resources import ProgramResources
 from parallelz.transport import task_cluster
 
 SILENT_S = 5e-6
-"""A shorter task has hardly printed anything. If it has, its text joins that of the next."""
+"""After a task that takes less time, the worker does not check for output.
+
+Such a task has hardly printed anything. If it has, its text counts as that of a later task.
+"""
 
 CLASSES_COUNT_MAX = 16  # in front of each result; tasks may make a new class each
 
 
 class Job(NamedTuple):
-    """What all workers of a map have in common.
+    """Everything that the workers of one map need. They inherit it through the fork.
 
     Attributes
     ----------
     core_share
         How many cores each worker may use.
     program_seeds
-        The modules whose generators the program has seeded.
+        The modules whose global random generators the program has seeded.
     variables
-        For the environment of each worker.
+        The environment variables to set in each worker.
     terminal
-        A descriptor of the terminal for a debugger. None: nobody could answer.
+        A descriptor of the terminal, for a debugger. None: no user could answer its prompt.
     stack_file
-        Gets the stack of the worker that is asked for it. Its lock is for the terminal.
+        The descriptor of a file to which a worker writes its stack when the program asks for
+        it. Debuggers also lock this file, so that only one uses the terminal at a time.
     """
 
     call: MapCall
@@ -113,7 +117,10 @@ class Descriptors(NamedTuple):
 
 
 class Worker:
-    """The process that has just been forked. For libraries, it is an engine; see `Lender`."""
+    """The main loop of a forked worker.
+
+    It implements `Lender`, so that code in a task can treat the worker as an engine.
+    """
 
     has_waiting_task = False
 
@@ -287,7 +294,10 @@ class Worker:
         descendants.end(each for each in own if not descendants.is_resource_tracker(each))
 
     def _look(self, now_s: float) -> None:
-        """Deal with what the last tasks have left behind."""
+        """Do the periodic housekeeping between tasks.
+
+        That is: flush small results, collect garbage, and report a changed working directory.
+        """
         stop_alarm()
         self._writer.flush()
         self._killed.has_any = False

@@ -1,7 +1,9 @@
-"""Keeps a local cluster from one `parallelz.map` to the next, but never its engines.
+"""Keeps a local cluster running from one `parallelz.map` to the next, to save its start.
 
-Their replacements come from the fork server, or import libraries while the user reads the
-result. No client stays, so neither do the functions and data of the last map.
+This serves maps that cannot fork the program. The engines are replaced after each map, so no
+map sees the state of another. The new engines come from the fork server, or import their
+libraries while the user reads the result. The client is closed, which frees the functions and
+data of the last map.
 """
 
 from __future__ import annotations
@@ -36,12 +38,18 @@ from parallelz.system.python.packages import package_listing
 IDLE_S = 300.0
 
 _LOCKS_DIRECTORY = not IS_POSIX
-"""Whether a working directory cannot be removed. Engines then enter it for a map."""
+"""Whether the system forbids removing a directory that is a process's working directory.
+
+If so, idle engines wait in the profile's directory, and enter the program's only for a map.
+"""
 
 _PLAIN_OPTIONS = frozenset(
     ["n", "engines", "threads", "memory_limit", "hwm", "breakpoint_wait", "engine_timeout"]
 )
-"""Others may run the user's code too early, hold GPUs, or keep a history."""
+"""The cluster options with which a cluster may be kept.
+
+With others, idle engines might run the user's code too early, hold GPUs, or keep a history.
+"""
 
 
 class _Idle(NamedTuple):
@@ -59,13 +67,17 @@ class _Keeper:
         disowned_by_forks(self)
 
     def disown(self) -> None:
-        """Begin as in a new program."""
+        """Forget the kept cluster without stopping it, because this process is a new fork."""
         self._lock = threading.Lock()
         self._idle: _Idle | None = None
         self._has_mapped = False
 
     def wants(self, options: Mapping[str, Any]) -> bool:
-        """Note a local map without forks; return whether another is likely to follow it."""
+        """Return whether to keep the cluster of a local map that cannot use forks.
+
+        That pays if another map is likely: in a notebook or at a prompt, and from the second
+        such map of a script on. Each call counts as one map.
+        """
         has_mapped, self._has_mapped = self._has_mapped, True
         if _is_worker() or not _PLAIN_OPTIONS.issuperset(options):
             return False
@@ -75,7 +87,11 @@ class _Keeper:
         return has_mapped or is_interactive()
 
     def take(self, origin: object, sizes: range) -> OwnCluster | None:
-        """Return the cluster if it is as a new one would be; otherwise stop it."""
+        """Hand over the kept cluster if it fits a map; otherwise stop it and return None.
+
+        It fits if its size is in `sizes`, its processes still run, and `origin` (from
+        `_origin_of`) is the same as when it started.
+        """
         if (idle := self._swap(None)) is None:
             return None
         is_same = idle.origin == origin and idle.own.size in sizes
@@ -144,7 +160,11 @@ def _start(own: OwnCluster) -> None:
 
 
 def _origin_of(options: Mapping[str, Any]) -> object:
-    """Return all that a cluster would get from this program now, apart from its size."""
+    """Return everything that a new cluster would inherit from this program, except its size.
+
+    A kept cluster is reused only while this value stays equal. For example, it changes after
+    ``pip install``, and with ``sys.path``.
+    """
     installed = [each for each in sys.path if str(each).endswith("-packages")]
     return (
         {**options, "n": None},

@@ -7,7 +7,10 @@ import time
 from parallelz.system.output.safe_writes import write_safely
 
 LOST_S_MAX = 3.0
-"""A map has lost more by then, because its start and freeing the copies are not measured."""
+"""The user is told of slow copies only after they have taken so long.
+
+The real loss is higher, because the first copy and the freeing of copies are not measured.
+"""
 
 
 class CopyTime:
@@ -20,12 +23,13 @@ class CopyTime:
         self._has_told = False
 
     def add(self, since_s: float) -> float:
-        """Count the time since a reading of `time.perf_counter`.
+        """Add the time of one copy, which began at `since_s` by `time.perf_counter`.
 
         Returns
         -------
         float
-            The share of the copies, once, if they have taken long and most of the time. Else 0.
+            Usually 0. When the copies have first taken both `LOST_S_MAX` and `share_min` of the
+            elapsed time, their share of that time, which the caller should report.
         """
         now_s = time.perf_counter()
         if self._began_s is None:  # the first copy imports libraries, so it does not count

@@ -38,12 +38,21 @@ def is_container(kind: type) -> bool:
 
 @dataclass
 class Holder:
-    """Stands in a row for a record that leads to a shared value.
+    """A record that has been taken apart, so that a shared value in it can be replaced.
+
+    If all items are ``Job(grid, seed)`` with the same large grid, each is sent as a holder
+    whose fields are a placeholder for the grid, and the seed. The worker rebuilds the `Job`.
 
     Attributes
     ----------
+    kind
+        The class of the record.
     keys
-        Of a dictionary; for an object, the names of its attributes and then of its slots.
+        The keys of a dict. For an object, the names of its attributes and then of its slots.
+    slot_count
+        How many of the last keys are the names of slots.
+    fields
+        The values in the record, in the order of the keys if there are any.
     """
 
     kind: Any
@@ -96,7 +105,11 @@ class RecordReader:
         return Holder(kind, [*attributes, *filled], len(filled), fields)
 
     def held_by(self, value: object, is_whole: Callable[[object], bool]) -> Iterator[object]:
-        """Yield the nearest values inside an object, but none inside those that are whole."""
+        """Yield the values in an object's fields, and in the records there, nearest first.
+
+        A value for which `is_whole` is true is yielded, but not searched. There are fewer than
+        `LENGTH_MAX` values, and none if `value` is itself a tuple, list or dict.
+        """
         waiting = [] if type(value) in (tuple, list, dict) else [value]
         for each in islice(waiting, LENGTH_MAX):  # it grows meanwhile
             if each is not value:

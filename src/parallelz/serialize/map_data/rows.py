@@ -19,24 +19,31 @@ from parallelz.system.memory.gc_pause import collect_before_load, collection_pau
 
 
 class RowSource(NamedTuple):
-    """Where the tasks of a map find their arguments. It travels with the function.
+    """Tells a worker how to build the arguments of a map's tasks. It travels with the function.
+
+    A call may hold only the index of its item, or placeholders for values that many items
+    share.
 
     Attributes
     ----------
     map_id
-        With ``copy=False``, it makes engines load the function again for each map. Else "".
+        With ``copy=False``, a unique text, so that engines load the function again for each
+        map. Otherwise "".
     columns
-        The sequences, which forks have inherited. Then a call has the number of its row.
+        The input sequences of the map, if the workers are forks that have inherited them. A
+        call then holds only the index of its item.
     is_carried
-        The same, but the function is a `partial` whose first argument has the sequences.
+        Whether the sequences are instead the first argument of the function, which is a
+        `partial`. A call then holds only an index, too.
     shared
-        The pickles of the shared values. A client has `Frames` for large ones.
+        The pickles of the values that many items share. On the client, `Frames` stands for a
+        large one.
     shared_ids
-        The ids of these values in `columns`.
+        The ids of these shared values, by which a fork recognizes them in `columns`.
     copies
-        As in `MapMode`.
+        Whether each task gets its own copy of the data; see `MapMode`.
     depth
-        How many records lie around the values with these ids; see `with_placeholders`.
+        How deeply the shared values are nested in the items; see `with_placeholders`.
     """
 
     map_id: str = ""
@@ -49,7 +56,10 @@ class RowSource(NamedTuple):
 
 
 class Rows:
-    """The rows of one map; `shared` is the payload that `source` has."""
+    """Builds the arguments of the tasks of one map, on a worker.
+
+    `shared` has the pickles of the values that many items share, or is None if there are none.
+    """
 
     def __init__(self, source: RowSource, shared: Payload | None) -> None:
         self.copies = source.copies
@@ -73,7 +83,11 @@ class Rows:
         vars(self).pop("_loader", None)
 
     def arguments(self, kind: int, args: tuple[Any, ...]) -> Row:
-        """Return the arguments for a call. The items of a chunk share one copy."""
+        """Return the real arguments for a call whose `args` are indices or have placeholders.
+
+        `kind` is the kind of the call, such as `PLAIN` or `CHUNK`. The items of one chunk get
+        the same copy of a shared value.
+        """
         if kind & SEEDED:
             return *self.arguments(kind & ~SEEDED, args[:-2]), *args[-2:]
         if kind == CHUNK:

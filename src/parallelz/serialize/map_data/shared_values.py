@@ -1,4 +1,8 @@
-"""Finds the objects that many rows of a map share, and pickles each of them once."""
+"""Finds the objects that many items of a map share, and pickles each of them once.
+
+In ``map(f, [(grid, 1), (grid, 2), (grid, 3)])``, the grid is such a *shared value*. It is sent
+once, and each *row* (the arguments for one item) gets a `SharedValue` as a placeholder.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +39,19 @@ from parallelz.serialize.mutable_members import (
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES, Payload
 
 COUNT_MIN = 3
-"""How often a shared value occurs. In ``zip(frames, frames[1:])``, everything occurs twice."""
+"""How often a value must occur among the items to count as shared.
+
+Two is too few, because in ``zip(frames, frames[1:])`` nearly everything occurs twice.
+"""
 
 SAMPLE_COUNT = 128
-"""So many neighbours, and as many items from all over a map, show whether items share data."""
+"""The size of the sample that shows whether a long map's items share nested data.
+
+It has so many items from the start, and as many again that are spread over the rest.
+"""
 
 DEPTH_MAX = 4
-"""How many records may lie around a shared value."""
+"""How deeply a shared value may be nested in an item. In ``item.model.grid``, that is 2."""
 
 
 @dataclass
@@ -71,7 +81,11 @@ def repeated_in(columns: Iterable[object], count_min: int) -> Members:
 
 
 def repeated_in_records(columns: Iterable[object], count_min: int) -> list[Members]:
-    """Return what occurs at least so often, for each depth in records of any kind."""
+    """Return the objects that occur at least `count_min` times, in one dict for each depth.
+
+    The first dict has the items themselves, the second their fields and attributes, and so on.
+    The list is empty if a sample of a long map shows no repeated field.
+    """
     items = objects_in(columns)
     if len(items) > 4 * SAMPLE_COUNT:  # reading all would take a quarter of a quick map's time
         sample = items[:SAMPLE_COUNT] + items[SAMPLE_COUNT :: len(items) // SAMPLE_COUNT]
@@ -106,9 +120,11 @@ def _repeated(values: list[object], count_min: int) -> Members:
 
 
 def replaced(row: Row, replace: Callable[[object], object], records: dict[int, object]) -> Row:
-    """Return a row with ``replace(value)`` for its arguments, or else for their fields.
+    """Return a row in which `replace` has been applied to each argument.
 
-    `records` gets the new records by the ids of the old ones, so that each is rebuilt once.
+    If it returns a short tuple, list or dict unchanged, it is applied to the values in that
+    container. `records` collects the rebuilt containers by the ids of the old ones, so that a
+    container which occurs twice is still one object afterwards.
     """
 
     def argument(value: Any) -> object:  # noqa: ANN401 - any object
@@ -132,9 +148,12 @@ def with_placeholders(
     records: dict[int, object],
     depth: int = 0,
 ) -> list[Row]:
-    """Return rows in which the objects with these ids are replaced; see `replaced`.
+    """Return the rows with placeholders instead of the shared values.
 
-    With a `depth`, they may lie in so many records of any kind, which become holders.
+    `placeholders` has these by the ids of the values. See `replaced` for `records`. Without a
+    `depth`, only arguments and the values in their tuples, lists and dicts are replaced. With
+    one, the search also enters attributes, down to that depth, and each object on the way to a
+    shared value becomes a `Holder`.
     """
     if not depth:
         return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
@@ -165,7 +184,7 @@ def shared_numbers_in(values: Iterable[Any]) -> set[int]:
 
 
 class _Entry(NamedTuple):
-    """The pickle of a shared value, and the place of its buffers among all."""
+    """The pickle of one shared value. `buffers` selects its buffers from the list of all."""
 
     data: bytes
     buffers: slice
@@ -173,22 +192,25 @@ class _Entry(NamedTuple):
 
 
 class SharedPickles:
-    """Collects the pickles of the shared values, on the client.
+    """Collects the pickles of the values that the items of a map share, in the program.
 
     Attributes
     ----------
     placeholders
-        By the ids of the values.
-    members, sizes
-        Those of each value.
+        The placeholder for each value, by the value's id.
+    members
+        For each value, the mutable objects inside it, by their ids.
+    sizes
+        For each value, the size of its pickle in bytes.
     classes
         The classes of the program that the pickles need.
     depth
-        For `with_placeholders`.
+        How deeply the values are nested in the items; see `with_placeholders`.
     buffer_bytes
-        The size of their large arrays.
+        The total size of the large arrays in the values.
     overlap_bytes
-        The size of the pickles that repeat members of earlier ones.
+        The total size of the pickles that contain a mutable object which an earlier one
+        contains, too.
     """
 
     def __init__(self) -> None:
@@ -226,7 +248,7 @@ class SharedPickles:
 
     @property
     def repeated_count(self) -> int:
-        """How many members were pickled once more, with a further value."""
+        """How often a mutable object was pickled again, because several values contain it."""
         return self._member_count - len(self._member_ids)
 
     def joined(self) -> Payload:

@@ -69,20 +69,24 @@ def program_globals() -> Mapping[str, object]:
 
 
 class EngineNames:
-    """The names that a client has set on engines.
+    """A client's record of the variables that it has set on engines, as by `push` or ``%%px``.
 
     Attributes
     ----------
     engines
-        Returns the present engines by their ids; a new object whenever one has joined or left.
-    mentioned, written
-        The names of variables, attributes and modules in all code that it has run on engines
-        directly, and those to which that code may assign. Clearing engines does not reset
-        modules, so these stay.
+        Returns the present engines by their ids. The result is a new object whenever an engine
+        has joined or left.
+    mentioned
+        The names of the variables, attributes and modules in all code that the client has run
+        through direct views. Clearing the engines does not empty this, because it does not
+        reset their modules.
+    written
+        Those of these names that the code may assign.
     direct_code
-        Its initializers, direct calls, cells and pushes, which may set variables of modules.
+        The client's initializers, direct calls, cells and pushes, which may have set variables
+        of modules.
     words_of_cells
-        Those of the latest cells, until the linter has taken them.
+        The names in the cells that have run since the linter last emptied this set.
     """
 
     def __init__(self, engines: Callable[[], Mapping[EngineId, object]] = dict) -> None:

@@ -1,4 +1,7 @@
-"""Tells a step when it imports one of the user's modules for the first time."""
+"""Lets an engine run code around each import of a user's module by an initializer.
+
+An import happens only once, so its effects must not be undone with those of the initializer.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,11 @@ Around = Callable[[ModuleType], contextlib.AbstractContextManager[None]]
 
 @contextlib.contextmanager
 def around_imports(around: Around) -> Iterator[None]:
-    """Run each such import of this thread in a context, with the imports that it causes."""
+    """During the block, run each first import of a user's module inside ``around(module)``.
+
+    This concerns only the calling thread. Nested imports run inside the context of the
+    outermost.
+    """
     sys.meta_path.insert(0, finder := _Finder(around))
     try:
         yield

@@ -1,4 +1,9 @@
-"""What the steps of one client or pool have changed on this engine."""
+"""Records what the initializers of one client or pool have changed on this engine.
+
+Several clients and pools may share an engine, and each must see only its own setup. A *step* is
+one initializer or persistent push. A *slot* is something that a step can change, such as a
+global or the content of a list; see `slots`.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +16,23 @@ from parallelz.serialize.setups.slots import Global, Slot, State
 
 
 class Setup:
-    """The slots that belong to a client or a pool, and its progress through its steps.
+    """What the steps of one client or pool have changed, which can be swapped in and out.
 
     Attributes
     ----------
     is_private
-        See `stack`.
+        Whether it belongs to a pool or a resubmitted task, not to the client; see `stack`.
     number
-        Of the last step that has succeeded.
+        The number of the last step that has succeeded.
     functions
-        A global that a step has changed in place lives only as long as a function has it.
+        The initializers that have run. They are kept because a global that one has changed in
+        place lives only as long as a function refers to it.
     shared_versions
-        Of the globals that came with a client's steps, of which its pools get no new copies.
+        The versions of the globals that were sent with a client's steps. The client's pools use
+        these globals, too, instead of getting copies of their own.
     is_in_place
-        Whether all slots have this setup's states. An interrupt may hit `enter` or `leave`.
+        Whether all slots have this setup's values now. It is false while `enter` or `leave` is
+        incomplete, as after an interrupt.
     """
 
     def __init__(self, name: str, *, is_private: bool) -> None:
@@ -40,12 +48,12 @@ class Setup:
         self._entered_with: Mapping[str, Binding] = {}
 
     def take(self, changes: Iterable[tuple[Slot, State]]) -> None:
-        """Make slots belong to this setup, given the states that they had before."""
+        """Add slots to this setup, each with the earlier value that `leave` restores."""
         for slot, state in changes:
             self._outer.setdefault(slot, state)
 
     def take_globals(self, before: Mapping[str, Binding], names: Iterable[str] = ()) -> None:
-        """Take these names, and all that were assigned or deleted since `before`."""
+        """Add globals to this setup: `names`, and all assigned or deleted since `before`."""
         changed = [*names, *current_injected_globals().assigned_since(before)]
         self.take((Global(name=name), before.get(name, Binding())) for name in changed)
 
@@ -55,21 +63,25 @@ class Setup:
             self._outer.pop(Global(name=name), None)
 
     def prepare(self) -> None:
-        """Save the states that `enter` will hide."""
+        """Save the present values of the slots that `enter` is going to overwrite."""
         current_injected_globals().unshadow()
         self._outer = {slot: slot.read() for slot in self._own}
         if self.is_private:
             self._entered_with = current_injected_globals().bindings()
 
     def enter(self) -> None:
-        """Put the setup in place."""
+        """Write this setup's values into its slots. Call `prepare` first."""
         for slot, state in self._own.items():
             slot.write(state)
         self.is_in_place = True
         self._own = {}  # or it would keep alive what tasks replace
 
     def leave(self) -> None:
-        """Take the setup away. A client's names stay as fallbacks, if nobody else sets them."""
+        """Save this setup's values, and restore those from before `enter`.
+
+        The globals of a client's setup stay visible to other clients, unless these set their
+        own.
+        """
         current_injected_globals().unshadow()
         if self.is_in_place:
             if self.is_private:

@@ -1,6 +1,8 @@
-"""The places in an engine that a step may change, and how to save and restore each.
+"""Saves and restores the things that an initializer or persistent push may change.
 
-The state inside libraries is left alone: undoing a part of it would break them.
+Each such thing is a `Slot`: a global, an attribute, the content of a container or array, an
+environment variable, or the working directory. The state inside libraries is left alone,
+because undoing only a part of it would break them.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ _RECORDS = (SimpleNamespace, Namespace, threading.local)
 
 
 class Slot(ABC):
-    """One place with a state. Slots for the same place are equal."""
+    """One changeable thing, such as a variable. Two slots for the same thing are equal."""
 
     def __init__(self, holder: object = None, name: str = "") -> None:
         self.holder: Any = holder
@@ -165,21 +167,23 @@ class _Directory(Slot):
 
 
 class Reach:
-    """The state that a step can reach through the user's code, as it was before the step.
+    """A copy of the state that an initializer could change, for `changes` to compare later.
+
+    Create it before the initializer or push runs. It follows the names in the user's code.
 
     Parameters
     ----------
     function
-        Its module counts as the user's code, even if it is installed.
+        The initializer. Its module counts as the user's code, even if it is installed.
     given
-        Other objects that the step may use.
+        Other objects that it may use.
     words
-        Attributes that the step uses, besides those in its code.
+        The names of attributes to follow, besides those in its code.
 
     Attributes
     ----------
     only_assigned
-        The names in the engine's namespace that the code assigns and never reads.
+        The globals of the engine that the code assigns and never reads.
     """
 
     def __init__(

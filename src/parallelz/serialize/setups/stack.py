@@ -1,8 +1,10 @@
-"""Puts the setups of a task in place, and takes all others away.
+"""Switches an engine to the setups that the next task needs, and undoes all others.
 
-The setup of the task's client lies at the bottom. *Private* setups lie on top of it: that of a
-pool, and the one that a resubmitted task has from an earlier client. These also keep every name
-that their tasks assign, and have their own copies of the program's globals.
+A *setup* is what the initializers and persistent pushes (the *steps*) of one client or pool
+have changed. The setup of the task's client is applied first. *Private* setups are applied on
+top of it: that of a pool, and the one that a resubmitted task has from an earlier client. A
+private setup also keeps every global that its tasks assign, and has its own copies of the
+program's globals. So two pools on one engine do not see each other's variables.
 """
 
 from __future__ import annotations
@@ -32,14 +34,15 @@ class _Key(NamedTuple):
 
 
 class SetupStack:
-    """The setups of an engine. Only its main thread may use this.
+    """All setups that an engine knows, and which are active. Only its main thread may use it.
 
     Attributes
     ----------
     carried
-        The argument of `use` that is in effect. None: the next task must call `use`.
+        The argument of the last `use`, if those setups are still active. None: `use` must be
+        called before the next task.
     module_state
-        The changes of a map's program, which lie on top of all setups.
+        Applies a program's changes to its modules, on top of all setups.
     """
 
     def __init__(self) -> None:
@@ -57,7 +60,9 @@ class SetupStack:
         self._client, self.carried = client, None
 
     def use(self, carried: Sequence[WithSteps]) -> None:
-        """Put a task's setups in place, and run the steps that this engine lacks.
+        """Activate the setups of a task, and run those of their steps that have not run here.
+
+        `carried` has the lists of steps that came with the task's function.
 
         Raises
         ------

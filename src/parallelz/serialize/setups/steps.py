@@ -1,4 +1,4 @@
-"""Runs one step on an engine, and notes in its setup what it has changed."""
+"""Runs one initializer or persistent push on an engine, and records what it changes."""
 
 from __future__ import annotations
 
@@ -103,7 +103,11 @@ def _initialize(
 
 @contextlib.contextmanager
 def _claiming_changed(names: Iterable[str]) -> Iterator[None]:
-    """Keep the globals that the block changes, even where tasks bring copies in arguments."""
+    """Mark those of these globals that the block changes in place as the engine's own.
+
+    A later task then cannot replace them with the program's copy, even if its arguments bring
+    one.
+    """
     injected_globals = current_injected_globals()
     found = {name: injected_globals.binding(name) for name in names}
     before = {name: read(each.value).digest for name, each in found.items() if each.is_injected}
@@ -150,7 +154,12 @@ def _watched(setup: Setup, find_reach: Callable[[], Reach]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _linked(links: Links, given: Sequence[object]) -> Iterator[None]:
-    """Make tasks see what an initializer changes in its arguments and in global functions."""
+    """Make tasks see what an initializer changes in its arguments, and in global functions.
+
+    With ``initargs=(table,)``, the initializer gets a copy of the global `table`. If it fills
+    that copy, tasks must find the content in the global, as in a forked pool. `links` says
+    which of the arguments in `given` are such variables.
+    """
     injected_globals = current_injected_globals()
     namespace = injected_globals.namespace
     functions = {k: (f, dict(vars(f))) for k, f in namespace.items() if type(f) is FunctionType}
