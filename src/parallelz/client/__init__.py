@@ -1,11 +1,23 @@
-"""The user's side: a client, its views of engines, and results.
+"""The user's side of a cluster: a client, its views of engines, and their results.
 
 Read `client` first: it has everything that a `Client` can do. Its methods, and those of the
-views in `views`, call functions of a connection: `engines`, `tasks`, `history`, `resubmission`
-and `state`. What comes back is in `results`. `wire` has the connection itself, which sends
-calls and receives answers. `maps`, `cache`, `saved`, `actors`, `executors`, `view_pool`,
-`sidecars` and `performance` each hold one feature. `magics` has ``%px`` and its relatives for
-IPython. `interop` is for other libraries, and nothing here needs it.
+views, call functions that take a connection. These are in `engines`, `tasks`, `history`,
+`resubmission` and `state`.
+
+The package has layers, and each imports only those below it::
+
+    interop/                        support for networkx, and for joblib without a view
+    client.py                       `Client`, which offers everything below
+    view_pool/                      the interface of `multiprocessing.Pool`
+    views/                          direct and balanced views, and their flags
+    actors/  saved/  executors/     actors; ``save_as=``; `concurrent.futures` and joblib
+    cache/                          ``cache=``
+    maps/                           dividing, feeding, seeding and reducing maps
+    results/                        `AsyncResult` and its subclasses
+    wire/                           the connection, which sends calls and receives answers
+
+Three more folders have one feature each. `magics` has ``%px`` and its relatives for IPython,
+`performance` has profiles and reports, and `sidecars` starts dask and Ray beside the engines.
 
 The names below work as ``from parallelz import client; client.Client()``. Each is imported at
 its first use.

@@ -1,8 +1,12 @@
-"""Warnings that guess: from names and source code, that tasks may compute something else.
+"""Warnings that guess, from names and source code, that a map may differ from its loop.
 
-A guess can be wrong, so nothing depends on one. The checks run after a call is pickled, only
-read, and yield the texts of warnings. If a check fails, the call goes on (`failsafe`).
+For example, a task that appends to a global list fills only its worker's copy of that list.
 
-`linter` is the entry point. One check can only run inside a task, so engines install
-`unseeded`. `lint-imports` keeps all other modules private, and `serialize` free of them.
+A guess can be wrong, so no result depends on one. The checks only read, and yield the texts of
+warnings. They run after a call is pickled, or while bare forks already compute. If a check
+fails, the call goes on (`failsafe`).
+
+`linter` is the entry point. One check can only run inside a task, so workers install
+`unseeded`. `lint-imports` keeps all other modules private, and forbids `serialize` to import
+any of them.
 """

@@ -1,7 +1,15 @@
-"""Pools that bring their own cluster (`own_cluster`), whose workers may be `forks`.
+"""Pools that start their own cluster (`own_cluster`), whose workers may be `forks`.
 
-`cluster_pool` has `Pool`, and `executor` offers that as a `ProcessPoolExecutor`. Maps that fork
-without a cluster share `start_methods` and `inheritance`, so `Pool` is imported on first use.
+`cluster_pool` has `Pool`, and `executor` offers that as a `ProcessPoolExecutor`. Apart from the
+public `Cluster`, a pool sets up its cluster only through `cluster.for_pools`.
+
+A local pool forks its supervisor from the program, so its workers inherit the program's
+objects. Such an object travels by reference until the program changes it. To notice a change,
+the program compares the object with its copy in one more fork, the *reference fork*
+(`serialize.by_value.inherited`). The forks of `parallelz.map` serve one call, and need none.
+
+Maps on bare forks use `start_methods` and `inheritance`, too. They must start quickly, so this
+package imports `Pool` only on first use.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What is on the wire between the processes of parallelz, as plain values.
+"""The messages between the processes of a cluster, as plain values.
 
-Read `messages` first. `roles` says which peer may send which, `envelope` delivers them
-reliably, and `buffers` describes data that travels beside them. Nothing here unpickles
-anything.
+Read `messages` first. `roles` says which peer may send which message, `envelope` delivers
+messages reliably, and `buffers` describes the data that travels beside them. This package never
+unpickles anything.
 """

@@ -1,5 +1,10 @@
-"""What all maps share, whether a view, a pool or an executor runs them.
+"""The code that all maps on a cluster share, whether a view, a pool or an executor runs them.
 
 `partition` reads and divides the input, `imap` feeds lazy maps, `seeds` gives each call its
-random stream, and `reduction` combines the results.
+random stream, and `reduction` combines the results. `map_function` adds the parts of the script
+that the function finds without naming them, such as ``limit`` in ``query("a < @limit")``.
+
+For `parallelz.map`, `passing` avoids pickling the same data for each item; see
+`serialize.map_data`. `parallelz.imap` does so only with ``copy=False``, because the user's loop
+may change the later items.
 """

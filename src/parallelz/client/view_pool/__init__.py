@@ -1,4 +1,4 @@
 """The interface of `multiprocessing.Pool`, on the engines of a view.
 
-`view_pool` submits the calls, and `jobs` has their results. `parallelz.pool` adds a cluster.
+`pool` submits the calls, and `jobs` has their results. `parallelz.pool` adds a cluster.
 """

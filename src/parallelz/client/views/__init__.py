@@ -1,6 +1,6 @@
-"""Views: `DirectView` for chosen engines, `LoadBalancedView` for any free one.
+"""Views: `DirectView` sends tasks to chosen engines, and `LoadBalancedView` to any free one.
 
-Read `view` first: it has what both share. `direct` and `balanced` turn calls into tasks,
-with `submitting`. `flags` has their options, `dependencies` and `graphs` order tasks, and
-`remote` decorates.
+Read `view` first: it has the code that both share. `direct` and `balanced` turn calls into
+tasks, with the help of `submitting`. `flags` checks the options of views, `dependencies` and
+`graphs` let tasks wait for others, and `remote` has the decorators.
 """

@@ -7,6 +7,9 @@ A key may differ for equal calls, which only costs time. It must never be equal 
 different results, so anything that cannot be read raises `CannotCache`.
 
 Read `calls` first. It uses `functions` for code, `values` for data, and `environment` for
-installed packages. Files are not in the key: `uses` has their states, and `agreement` what
-engines report about them.
+installed packages. Files are not in the key: `uses` records their states, and `agreement` has
+what engines report about them.
+
+No key contains the version of parallelz, or each upgrade would empty the users' caches. Some
+keys of 0.6.0 did, so `surplus` rebuilds those keys to find their results.
 """

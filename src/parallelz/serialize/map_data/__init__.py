@@ -1,6 +1,11 @@
 """Brings the data of `parallelz.map` to its tasks without pickling it for each of them.
 
-A *row* has the arguments of one item. The client replaces rows that workers have by their
-numbers, and values that many rows share by placeholders; `client.maps.passing` decides that.
-A record around a placeholder, such as an object that has it as an attribute, becomes a holder.
+A *row* has the arguments of one item. If the workers are forks, they have the rows already, so
+the client sends only their numbers. If many rows share a value, such as a table, the client
+sends it once, and puts a *placeholder* into each row. An object that has such a value as an
+attribute travels as a *holder*, from which the worker rebuilds the object.
+
+`client.maps.passing` chooses among these ways, and uses none that would separate objects which
+refer to each other. The engine restores the arguments before seeds, the cache or an error
+message see the call.
 """

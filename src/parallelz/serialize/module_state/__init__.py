@@ -1,6 +1,13 @@
 """Brings what a program has changed in its own modules to engines that are not its forks.
 
-`system.imports` finds the changes. `reached` finds the code of a map, `assignments` tells what
-code writes, and `withholding` decides which changes the tasks make themselves. `packing`
-pickles the others into a `patch`, and `patching` applies that on an engine.
+An example is ``config.N = 5``. ARCHITECTURE.md follows that setting to an engine, and says how
+to find out why a setting has not arrived.
+
+`system.imports` finds the changes, and `client.wire.outgoing.module_changes` calls the modules
+here. `reached` finds the code that a map may run, and `assignments` tells which variables that
+code writes. A change stays in the program if the tasks make it themselves (`withholding`), or
+if an initializer or a direct call has set that variable on the engines (`sent_code`). `packing`
+pickles the other changes into a `patch`, and `patching` applies the patch on an engine.
+
+Only maps search their data for code (`reached`), because that would slow down single calls.
 """

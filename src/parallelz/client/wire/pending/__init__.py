@@ -1,1 +1,5 @@
-"""What a client waits for: the `ledger` holds each `submission` until it has its answers."""
+"""The answers that a client awaits.
+
+A `submission` stands for the tasks of one call, such as a map. The `ledger` holds each
+submission until all its answers have arrived.
+"""
