@@ -54,10 +54,19 @@ def may_fork(
     blame: Callable[[str], object] = lambda _: None,
     find_library: Callable[[], str] = library_with_threads,
 ) -> bool:
-    """Return whether to fork the workers; warn a script that expects that in vain.
+    """Return whether the workers of a cluster can be forks of this program.
 
-    If only the threads of a library prevent forks, `blame` is called with its name, which
-    `find_library` has returned.
+    Parameters
+    ----------
+    context
+        The start method or `multiprocessing` context that the user has passed, if any.
+    is_expected
+        Whether the user relies on forks, as with a `Pool`. If so, a warning says what prevents
+        them.
+    blame
+        Called with the name of a library, if only its threads prevent forks.
+    find_library
+        Returns the name of a library that would hang in a fork, or "".
     """
     config = config_of(cluster)
     if config is None or not _is_beside_program(config):
@@ -110,25 +119,30 @@ def _warn_once(why: str) -> None:
 
 
 class Forks:
-    """A `launch.launcher.Fork` for the cluster of a pool. Create it before the cluster starts.
+    """Starts the controller and the supervisor of a local cluster as forks of the program.
+
+    It implements `launch.launcher.Fork`. Create it before the cluster starts.
 
     Parameters
     ----------
     roots
-        Objects that workers need, besides those of the script.
+        The objects that workers need, besides the variables of the script. For a map, these are
+        its function and its sequences. Read iterators first, because reading them may change
+        variables that the forks must see.
     mode
-        With `fresh_workers`, they only serve one map, and `roots` are its function and its
-        sequences. Read iterators before, because they may change variables. `copies` says
-        whether its tasks get copies of anything.
+        Its `fresh_workers` says whether the workers serve only one map, and not a pool. Its
+        `copies` says whether tasks get copies of their data.
     context
-        That of the map.
+        The `context` argument of the map.
 
     Attributes
     ----------
     resources
-        What the workers of a map must not share. None: they share it, or the map has ended.
+        The program's open files and connections, from which the workers of a map separate
+        themselves. None for a pool, whose workers share them, and after the map has ended.
     shares_by_guess
-        Whether connections stay shared only because the function has a lock.
+        Whether the workers share the program's connections only because the function has a
+        lock, and so presumably takes turns with them. The user must then be warned.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What the forks of a map take over from their program, with or without a cluster."""
+"""Decides what the forks of a map share with their program, and what tasks need copies of."""
 
 from __future__ import annotations
 
@@ -18,9 +18,13 @@ from parallelz.system.unsharing.connections import has_process_lock
 def keep_connections_if_safe(
     opened: resources.ProgramResources, roots: Sequence[object], context: object, n: int | None
 ) -> bool:
-    """Leave the program's connections shared if its `n` workers take turns with them.
+    """Let forked workers keep the program's connections, if they will not use them at once.
 
-    Return whether that is only a guess, because the function or its items have a lock.
+    Normally the workers are disconnected, because they would read each other's answers. They
+    are not if there is only one worker, if the user has passed ``context="fork"``, or if the
+    function or its items (the `roots`) lead to a lock of `multiprocessing`.
+
+    Return True in the last case only. That one is a guess, of which the caller must warn.
     """
     if n == 1 or method_of(context) == "fork":
         opened.connections.clear()
@@ -45,9 +49,10 @@ def _reaches_lock(roots: Sequence[object]) -> bool:
 
 
 def brings_members(root: object) -> bool:
-    """Return whether the function or a sequence of a map has mutable objects to be copied.
+    """Return whether a map's function or input sequence holds mutable objects.
 
-    A task must find such an object in the globals as well, if they contain it.
+    Tasks get copies of such objects. If a global refers to the same object, as in ``map(f,
+    NODES)``, a task must find its copy through that global, too.
     """
     if callable(root):
         survey = Survey()

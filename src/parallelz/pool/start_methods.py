@@ -1,4 +1,4 @@
-"""What the program has said about how its workers start, and where it runs itself."""
+"""Finds out which start method the program wants for its workers, such as fork or spawn."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def method_of(context: object) -> str | None:
 
 
 def wants_forks(context: object) -> bool:
-    """Return whether the program has asked for forks, or has left the choice to Linux."""
+    """Return whether the program has chosen forks, or runs on Linux and has chosen nothing."""
     return _chosen_method(context) in ((None, "fork") if FORKS_SAFELY else ("fork",))
 
 

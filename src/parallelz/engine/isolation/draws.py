@@ -1,6 +1,7 @@
-"""Warns if the tasks of a map draw from a global generator that only their program has seeded.
+"""Warns if tasks draw random numbers from a generator that only the program has seeded.
 
-Their numbers are valid, but differ in each run of a program that looks repeatable.
+After ``np.random.seed(0)``, a script looks repeatable. But that seed does not reach the tasks
+of its map. Their numbers are valid, but differ in each run.
 """
 
 from __future__ import annotations
@@ -19,19 +20,20 @@ PERIOD_S = 0.01
 
 
 class DrawWatch:
-    """Compares the states of the generators before and after tasks.
+    """Checks after tasks whether they have drawn from a global generator without seeding it.
 
     Parameters
     ----------
     after_task
-        See `Main.after_task`.
+        The list of functions that the worker calls after each task. The check adds itself
+        there.
     warn
-        Tells the client of the running task.
+        Sends a warning to the client of the running task.
 
     Attributes
     ----------
     owner
-        What `follow` got last; None if it got no modules.
+        The last `owner` that was passed to `follow`; None while nothing is watched.
     """
 
     def __init__(
@@ -43,7 +45,11 @@ class DrawWatch:
         self._count, self._due_s = 0, 0.0
 
     def follow(self, owner: object, modules: Collection[str]) -> None:
-        """Watch the generators of these modules, until a task has another `owner`."""
+        """Watch the global generators of these modules, such as "random", from now on.
+
+        `owner` identifies whose tasks run next. A call with the same owner does nothing, and
+        one without modules ends the watch.
+        """
         owner = owner if modules else None
         if owner == self.owner:
             return
@@ -115,7 +121,11 @@ class _Python:
 
 
 class _SeedCounter(random.Random.__base__):  # type: ignore[misc, name-defined]
-    """Stands behind `Random`, because programs hold `random.seed` as a bound method of that."""
+    """Counts how often the global generator of `random` is seeded.
+
+    Replacing `random.seed` would miss programs that have imported it by name. So this class is
+    inserted as a base behind `Random`, whose own ``seed`` calls this one through `super`.
+    """
 
     count = 0
 

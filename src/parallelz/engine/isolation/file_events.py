@@ -60,25 +60,31 @@ _OUTPUT = re.compile(rf"(>>?| -o | --?out[\w-]*[ =]) *({_WORDS.pattern})")
 
 
 class Files:
-    """The files of one task.
+    """A record of the files that one cached task has read and written.
+
+    A *use* is a pair of a role and a name, such as ``(CONTENT, "data.csv")`` for reading a
+    file, or ``(LISTING, "runs")`` for listing a folder.
 
     Attributes
     ----------
     before
-        The state of each use when the task first touched it.
+        For each use, the state of the file or folder when the task first touched it.
     written
-        How each output counts, by its name.
+        The role of each output, by its name: `LOG` for appending, for example.
     texts
-        Strings that may name files; the task has passed them to code that is not observed.
+        Strings that may name files, and that the task has passed to code whose reads cannot be
+        seen, such as a subprocess.
     readers
-        The code that was running at each use.
+        For each use, the code objects of the user that were running then.
     named_folders
-        Those that the strings of the function name.
+        The folders that the string constants of the function name.
     program_folders
-        The files of each folder in which a program works, before the first one started there.
-        None: they are too many.
-    loaded, imported
-        The code that it has asked for by name, and the modules that it has imported first.
+        For each folder in which a subprocess works, the states of its files before the first
+        such process started. None: the folder has too many files.
+    loaded
+        The code that the task has asked for by name, as with `importlib.import_module`.
+    imported
+        The user's modules that were first imported during the task.
     """
 
     def __init__(self, named_folders: Collection[str] = ()) -> None:
@@ -140,11 +146,15 @@ class Files:
                     self.folders.add(name)
 
     def is_ignored(self, name: str) -> bool:
-        """Return whether a file is none of the user's, or an upload, which is in the key."""
+        """Return whether the cache need not check a file.
+
+        That is so if the file is not the user's, or is an upload, which the cache's key covers
+        already.
+        """
         return self.here.is_ignored(name) or uploaded_files.is_held(name)
 
     def take(self, event: str, args: tuple[Any, ...], stack: list[FrameType]) -> None:  # noqa: C901, PLR0912
-        """Note an event."""
+        """Record one audit event, such as "open", with the user's frames that caused it."""
         path: Any = args[0] if args else None
         if event in _STARTS:
             self.is_opaque = True
@@ -238,7 +248,11 @@ class Files:
         return {name: (self.here.stamp((CONTENT, name)), b"") for name in names}
 
     def report_on(self, folder: str) -> FolderReport | None:
-        """Return what has become of a program's folder; None if it has too many files."""
+        """Return how the files in a subprocess's folder have changed; None if too many.
+
+        The result has the present state of each file, and the earlier states of those that
+        differ.
+        """
         before, after = self.program_folders[folder], self._states_in(folder)
         if before is None or after is None:
             return None
@@ -248,7 +262,11 @@ class Files:
         return after, {k: old for k, old in earlier.items() if not any({*old} & {*after[k]})}
 
     def _pass_on(self, texts: list[str], stack: list[FrameType]) -> None:
-        """Note names that a program or a library in C gets, which may look for them in vain."""
+        """Record strings that are passed to a subprocess or to C code, which may open them.
+
+        One that looks like a file name counts as an input even if the file is missing, because
+        the result may change once it exists.
+        """
         self.mention(texts, stack)
         for text in filter(_FILE_NAME.fullmatch, texts):
             if self.here.status(self.name_of(text)) is None:
@@ -334,7 +352,11 @@ def _noting_modules(function: Callable[..., object]) -> Callable[..., object]:
 
 
 def _stack_of_task(frame: FrameType | None, event: str) -> list[FrameType] | None:
-    """Return the frames of the user's code; None if an event is not the task's own concern."""
+    """Return the user's frames that have led to an event; None if the event should be ignored.
+
+    It is ignored if parallelz has caused it, or a library that only reads source code, such as
+    `inspect`.
+    """
     stack: list[FrameType] = []
     is_inside_glob = event in ("os.scandir", "stat")
     while frame is not None:

@@ -47,12 +47,17 @@ def begin_supervisor(
     thread_count: int,
     core_share: int,
 ) -> None:
-    """Prepare a fork of the program for starting engines, or for being the only one.
+    """Prepare a new fork of the program, which will fork engines or run tasks itself.
 
     Parameters
     ----------
-    thread_count
-        For the numerical libraries of each engine. 0: its `core_share`.
+    heritage
+        The record of the objects that this process has inherited.
+    resources
+        The program's open files and connections. None: workers share them, as a pool's do.
+    thread_count, core_share
+        How many threads the numerical libraries of each engine may use. If `thread_count` is 0,
+        the limit is `core_share`, the engine's share of the cores.
     """
     global program
     import multiprocessing.util  # slow, and other engines need none of it

@@ -1,6 +1,8 @@
-"""Tells which of the user's files are behind the code that tasks have loaded by name.
+"""Finds the source files of code that a cached task has loaded by name.
 
-A module stays loaded when its file changes, so the version that this engine runs counts.
+The client cannot foresee ``importlib.import_module(name)`` in a task, but the cached result
+depends on that module. A module stays loaded when its file changes, so what counts is the
+version that this engine runs.
 """
 
 from __future__ import annotations
@@ -64,12 +66,23 @@ def uses_behind(
     covered: Collection[str],
     here: Surroundings,
 ) -> dict[Use, State]:
-    """Return what code and its `with_imports` depend on, but not the `covered` sources.
+    """Return the files and variables on which code that was loaded by name depends.
+
+    Parameters
+    ----------
+    loaded
+        The modules, and the names in them, that tasks have asked for.
+    files
+        The files of these modules and of all that they import, from `with_imports`.
+    covered
+        The modules whose sources are in the cache's key already.
+    here
+        Reads the states of files on this engine.
 
     Raises
     ------
     CannotCache
-        If this engine may run an earlier version of a file.
+        If a file may have changed since this engine imported it.
     """
     uses = {
         (CODE, OF_SCRIPT + name.partition(".")[0] if name else ENTRY_POINT): _OF_CLIENT

@@ -1,8 +1,9 @@
-"""Runs the tasks of cached calls, and reports what they have used; see `agreement`.
+"""Runs the tasks of cached calls, and reports the files that they use; see `agreement`.
 
-An engine remembers things from task to task, in memoized functions and in variables and
-attributes that were empty at first. A task that may have used such a memory counts as having
-read its files.
+Suppose that the first task reads a table through a function with `functools.cache`. The second
+task opens no file, but its result depends on that table, too. So this module tracks each
+*memory*: a memoized function, or a variable or attribute that was empty at first and that tasks
+fill. A task that may have used a memory counts as having read the files that went into it.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ class Observer:
         return observe
 
     def leave(self) -> None:
-        """Note how full the memories are, so that changes by other code can be seen."""
+        """Record the size of each memory, to notice later if unobserved code has changed it."""
         for label, _, value in self._parts():
             if label in _memories and label in self._compared:
                 _memories[label].mark = _mark_of(value)
@@ -185,7 +186,11 @@ class Observer:
                 _memories[label] = _Memory(mark, digests={expected.name: expected.digest})
 
     def _find_copies(self, here: Surroundings) -> list[Use]:
-        """Return what the function's strings name here, unless the client has the same file."""
+        """Return the files and environment variables that the function's strings name here.
+
+        Files that are the very same as the client's are left out. The others may be copies with
+        another content, which the client must check.
+        """
         expected = self._expected
         found = [
             use

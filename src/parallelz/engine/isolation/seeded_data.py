@@ -1,7 +1,7 @@
-"""Keeps the data of seeded calls from bringing in chance of its own.
+"""Removes two kinds of randomness from the data of seeded calls, which no seed controls.
 
-There are two sources: a list that an earlier item has shuffled, and the order of a set of
-strings, which depends on the hash seed of the engine and on that of the client that pickled it.
+One is a list that an earlier item on the same worker has shuffled. The other is the order of a
+set of strings, which depends on the hash seeds of the engine and of the client that pickled it.
 """
 
 from __future__ import annotations
@@ -39,7 +39,11 @@ def with_own_arguments(function: Callable[..., object]) -> Callable[..., object]
 
 
 def prepare(function: object) -> list[Any]:
-    """Order the sets that a function refers to; return the lists that it may shuffle."""
+    """Give the sets of strings that a function uses the same order in each process.
+
+    Return the lists and arrays that the function may shuffle, which the caller must restore
+    after each call. There are none unless its code contains the name ``shuffle``.
+    """
     data: list[Any] = []
     found = walk(function, lambda each: data.append(each) or ())  # type: ignore[func-returns-value]
     functions = [each for each in found if type(each) is FunctionType]
@@ -70,7 +74,10 @@ def restored(sequences: list[Any]) -> Iterator[None]:
 
 
 def detached(value: object, sequences: list[Any]) -> object:
-    """Return a result that stays as it is when these lists and arrays are restored."""
+    """Return a task's result, or a deep copy if it refers to one of these lists and arrays.
+
+    Otherwise restoring them would change the result, too.
+    """
     inside, ids = _inside([value]), set(map(id, sequences))
     views = (each.base for each in inside if _is_array(each))
     is_shared = not ids.isdisjoint(map(id, (*inside, *views)))
@@ -78,7 +85,11 @@ def detached(value: object, sequences: list[Any]) -> object:
 
 
 def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
-    """Order the sets of strings in some values, and return these; None if there are no sets."""
+    """Give the sets of strings inside some values the same order in each process.
+
+    Sets are rebuilt in place. Return the values, with each frozenset among them replaced.
+    Return None if there is no set, or if the user has chosen a hash seed.
+    """
     if not has_default_hash_seed():
         return None  # the user has chosen one, and may rely on the numbers that it gives
     sets = [each for each in _inside(values) if type(each) in (set, frozenset)]

@@ -78,10 +78,15 @@ def end_streams() -> None:
 def seeded(
     function: Callable[..., object], seed: object, end_turn: Callable[[], object] = bool
 ) -> Callable[..., object]:
-    """Return a function that takes the index of its stream as a further, last argument.
+    """Wrap a function so that each call first seeds all random generators.
 
-    It calls `end_turn` if `start_stream` alone would not suffice for the next item of a batch.
-    A coroutine runs to its end in the call, because all calls share the global generators.
+    The wrapper takes one more positional argument, the last: the index of the item, which
+    selects its stream of random numbers. It runs a coroutine to its end, because all calls
+    share the global generators.
+
+    It calls `end_turn` if the function's data needs work at each call, such as restoring a
+    shuffled list. That tells a caller not to bypass the wrapper for the next item, by calling
+    only `start_stream` and the function.
     """
     shuffled = seeded_data.prepare(function)
 
@@ -102,7 +107,10 @@ def seeded(
 
 @contextlib.contextmanager
 def stream_suspended() -> Iterator[None]:
-    """Keep the stream of a waiting task from the tasks that run in the block."""
+    """Save the random state of a waiting task while other tasks run on its engine.
+
+    After the block, the task continues with the numbers that it would have drawn next.
+    """
     if not borrowed:
         yield
         return

@@ -46,7 +46,7 @@ class SignalHandlers:
         self._seen = tuple(map(getsignal, NUMBERS))
 
     def _guarded(self, handler: Handler, number: int, frame: FrameType | None) -> None:
-        """Call a handler, whose errors only reach tasks."""
+        """Call a task's handler. If it raises while no task is running, only log the error."""
         try:
             handler(number, frame)
         except BaseException:

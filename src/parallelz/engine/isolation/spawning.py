@@ -67,7 +67,10 @@ def _can_go(value: object) -> bool:
 
 
 def receive(modules: Modules, data: bytes, buffers: list[bytes]) -> str:
-    """Keep the content of a `MainName`; return the name of the module to run."""
+    """Store the content of a `MainName` while a spawned process unpickles it.
+
+    Return the name of the module that the process then runs, which calls `fill`.
+    """
     _received[:] = [(modules, data, buffers)]
     return "parallelz.engine.spawned"
 

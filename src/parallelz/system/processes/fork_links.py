@@ -20,7 +20,10 @@ _BUFFERS_MAX = 1024  # IOV_MAX
 
 
 class PrivateFile:
-    """A descriptor that `fork_program` closes in the forks that are not meant to have it."""
+    """A file descriptor of parallelz that forks of the program do not keep.
+
+    `fork_program` closes it in the fork, unless it is among that fork's `own` descriptors.
+    """
 
     def __init__(self, fd: int) -> None:
         self.fd, self.closed = fd, False
@@ -38,15 +41,15 @@ class PrivateFile:
 
 
 class SharedCounter:
-    """A number that processes can add to without ever getting the same sum.
+    """An atomic counter that a process shares with its forks.
 
-    It is the position in a file, which the kernel moves atomically. So nobody holds a lock that
-    a kill could leave locked.
+    The count is the position of a file descriptor, which the kernel moves atomically. So there
+    is no lock that a killed process could leave locked.
 
     Attributes
     ----------
     increment
-        Does ``add(1)``, without the time for a call in Python.
+        A faster form of ``add(1)``, which runs no Python code.
     """
 
     def __init__(self, empty_file: int) -> None:

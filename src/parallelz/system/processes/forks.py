@@ -1,4 +1,7 @@
-"""Forks of the user's program: whether they are safe, and how they let go of what is ours."""
+"""Forks the user's program, and tells whether that is safe.
+
+In the fork, it closes the sockets and pipes of parallelz, which belong to the parent.
+"""
 
 from __future__ import annotations
 
@@ -40,14 +43,17 @@ _HANGING = {
     "HiGHS": r"/(_|lib)?highs",
     "TBB": r"/libtbb",
 }
-"""Libraries whose copy would wait forever for their threads, and the paths of their code."""
+"""Libraries that hang in a fork once they run threads, with patterns for their files.
+
+A fork has none of its parent's other threads, so these libraries would wait for them forever.
+"""
 
 
 class Disownable(Protocol):
     """An object with threads, sockets or pipes that a forked process must not use."""
 
     def disown(self) -> None:
-        """Forget them. This is called in the forked process."""
+        """Forget the parent's threads, sockets and pipes. This is called in the fork."""
         ...
 
 
@@ -63,12 +69,15 @@ _private: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 def closed_in_workers(file: object) -> None:
-    """Keep a socket or pipe from the workers of pools, because its peer waits for its end."""
+    """Register a socket or pipe that `fork_program` closes in each fork.
+
+    The process at its other end waits for it to close, which a copy in a worker would prevent.
+    """
     _private.add(file)
 
 
 def private_descriptors() -> set[int]:
-    """Return the file descriptors of these sockets and pipes."""
+    """Return the descriptors of the open files that `closed_in_workers` has registered."""
     return {each.fileno() for each in [*_private] if not getattr(each, "closed", False)} - {-1}
 
 
@@ -120,9 +129,10 @@ def fork() -> int:
 
 
 def library_with_threads() -> str:
-    """Return a library that would hang in a fork of this process; "" if there is none.
+    """Return the name of a library that would hang in a fork of this process, or "".
 
-    This first ends the threads that their libraries can start again.
+    As a side effect, this stops the idle threads of libraries that can start them again when
+    they need them. It may also fork a short-lived process.
     """
     wait_for_imports()  # which may start threads
     if not has_native_threads():

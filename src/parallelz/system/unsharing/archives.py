@@ -42,7 +42,12 @@ class _Output(NamedTuple):
 
 
 class Archives:
-    """Those among the objects, given the layers of plain files. Create it before the fork."""
+    """Guards the program's open compressed files and zip archives against writes of tasks.
+
+    Create it before the fork. `objects` are the program's objects, among which it looks for
+    such streams. `files` has the program's writable files, each with its layers from
+    `plain_files`.
+    """
 
     def __init__(self, files: Mapping[OpenDescriptor, list[Any]], objects: list[Any]) -> None:
         self._objects = objects
@@ -58,7 +63,11 @@ class Archives:
         self._held: dict[int, io.BytesIO] = {}  # by the index of the output
 
     def begin_worker(self) -> list[Callable[[], object]]:
-        """Hold back or refuse all writes; return the functions to call after each task."""
+        """Make writes to these streams fail in this worker; return what to call after tasks.
+
+        Writes to a compressed file are buffered at first. If the same task closes the file,
+        they are written. Otherwise the task fails when it ends.
+        """
         streams = instances(self._objects, *_COMPRESSED, _ZIP_MEMBER)
         streams += (each.fp for each in instances(self._objects, _ZIP) if each.fp is not None)
         by_id = {id(each): each for each in streams if hasattr(each, "__dict__")}
@@ -98,7 +107,11 @@ class Archives:
             _refuse()
 
     def follow_tasks(self) -> list[str]:
-        """In the program: close what tasks have closed, without a write; return warnings."""
+        """Close the program's copy of each stream that a task has closed; return warnings.
+
+        This writes nothing, because the task has finished the file. There is a warning if the
+        program has also written to the stream since the fork, or has closed it.
+        """
         warnings = []
         for index, output in enumerate(self._outputs):
             if self._is_closed[index] and index not in self._followed:

@@ -1,4 +1,7 @@
-"""Finds the connections on which workers would read each other's answers."""
+"""Finds the program's sockets and pipes that forked workers must not share.
+
+If two workers send queries over one database connection, each may read the other's answer.
+"""
 
 from __future__ import annotations
 
@@ -49,9 +52,9 @@ def kinds() -> tuple[type, ...]:
 def connections_among(
     descriptors: Iterable[OpenDescriptor], objects: list[object]
 ) -> list[OpenDescriptor]:
-    """Return the streams to servers, and the pipes through which other programs answer.
+    """Return the descriptors that are connections to servers, or pipes to other programs.
 
-    The pipes and queues of `multiprocessing` are neither, and are made to be shared.
+    The pipes and queues of `multiprocessing` are left out, because they are made to be shared.
     """
     files = [each for each in instances(objects, "io.FileIO") if "r" in each.mode]
     # If a question got through, the program would later read its answer.

@@ -18,7 +18,10 @@ if sys.platform != "win32":
 WRITING_ADVICE = "Return the data from the function, and write it after the map"
 
 not_reopened: list[str] = []
-"""In a worker: the paths of the files that have lost a part of their access."""
+"""In a worker: the paths of files that it could not open again with their original mode.
+
+They are now read-only or unusable. If a task fails, its error gets a note about that.
+"""
 
 
 class OpenDescriptor(NamedTuple):
@@ -63,7 +66,10 @@ class OpenDescriptor(NamedTuple):
             return False
 
     def is_open(self) -> bool:
-        """Return whether it is still there. Some libraries close theirs in each fork."""
+        """Return whether the descriptor still leads to the same file.
+
+        Some libraries close their descriptors in each fork.
+        """
         return self.is_same_file_as(self.fd)
 
     def has_changed(self) -> bool:
@@ -74,7 +80,11 @@ class OpenDescriptor(NamedTuple):
         return (now.st_mtime_ns, now.st_size) != (before.st_mtime_ns, before.st_size)
 
     def reopen(self, position: int) -> None:
-        """Give this process its own position. Uses that the system now refuses will fail."""
+        """Open the file again under the same number, so that this process has its own position.
+
+        If the system refuses the original mode, the file becomes read-only or unusable, and its
+        path is added to `not_reopened`.
+        """
         if not self._reopen(position, self.flags & (os.O_WRONLY | os.O_RDWR | os.O_APPEND)):
             not_reopened.append(self.path)
             if not self._reopen(position, os.O_RDONLY):
@@ -113,9 +123,11 @@ def describe(fds: Iterable[int]) -> dict[int, OpenDescriptor]:
 
 
 def may_have_owner(fd: int) -> bool:
-    """Return False for the standard streams, and for pipes from a shell or an editor.
+    """Return whether a descriptor may belong to a Python object, such as a file or a socket.
 
-    Python opens no descriptor that programs would inherit, but HDF5 does that with its files.
+    The standard streams do not. Nor do inheritable pipes, which come from a shell or an editor,
+    because Python opens its own descriptors as not inheritable. Inheritable regular files may,
+    because HDF5 opens its files that way.
     """
     try:
         return fd > 2 and (not os.get_inheritable(fd) or stat.S_ISREG(os.fstat(fd).st_mode))

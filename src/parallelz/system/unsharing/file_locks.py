@@ -1,7 +1,8 @@
-"""Lets tasks lock a file on which the program holds an `flock`, as they could in a loop.
+"""Lets tasks call `flock` on a file that the program has locked, as they could in a loop.
 
-A reopened file does not own that lock, and would wait for it forever. So the program's lock
-keeps other programs out, and workers take turns by locking a byte of a stand-in.
+A worker has opened the file again, so it does not own the program's lock, and would wait for it
+forever. Its `flock` therefore locks one byte of a temporary file instead. Workers take turns
+through that byte, while the program's lock keeps other programs out.
 """
 
 from __future__ import annotations

@@ -36,14 +36,22 @@ def kinds() -> tuple[type, ...]:
 
 
 class OpenFiles:
-    """The files of the program. Creating this flushes them.
+    """The files that the program has open when it forks. Creating this flushes them.
+
+    Parameters
+    ----------
+    objects
+        The program's objects of the classes that `kinds` returns.
+    fds
+        The program's open file descriptors.
 
     Attributes
     ----------
     descriptors
-        All but those that lead to the standard output or error, which stay shared.
+        A description of each descriptor, by its number. Those that lead to the standard output
+        or error are left out, because they stay shared.
     native_outputs
-        The files that compiled libraries may write.
+        The files that compiled libraries, such as HDF5, may write.
     has_binary_output
         Whether a binary Python file is open only for writing.
     """
@@ -130,7 +138,11 @@ class OpenFiles:
             warn(damage_text(path))
 
     def resume(self) -> None:
-        """In the program, which has run meanwhile: flush, and disregard its own writes."""
+        """Flush the program's files again, after the program has run while its workers exist.
+
+        This also records the files' present state, so that `warnings` does not blame tasks for
+        what the program itself has written.
+        """
         for layers in self._plain.values():
             with contextlib.suppress(OSError, ValueError):  # the program will meet that itself
                 layers[0].flush()
@@ -139,7 +151,11 @@ class OpenFiles:
             self.native_outputs = [*describe(still_open).values()]
 
     def warnings(self) -> list[str]:
-        """In the program, before it runs on: close what tasks have closed; return warnings."""
+        """Return warnings about what tasks have done to the program's files.
+
+        Call this in the program before the user's code continues. It also closes the compressed
+        files that tasks have closed.
+        """
         changed = [
             f"the file {each.path!r}, which your program has open, has changed during the map."
             " If tasks wrote through your program's object, data may be lost or damaged."
@@ -172,9 +188,10 @@ def flush_new_files(warn: Callable[[str], object]) -> None:
 
 
 def _close_unless_by_owner(file: io.IOBase) -> None:
-    """Keep an inherited file open for later tasks if an object closes it along with itself.
+    """Close an inherited file, unless the call comes from another ``close`` or ``__del__``.
 
-    A task gets a copy of a `ZipFile` among its arguments, but with the inherited file inside.
+    A task gets a copy of a `ZipFile` among its arguments, but the inherited file is inside that
+    copy. Closing the copy must not close the file, which later tasks need.
     """
     callers = (frame.f_code.co_name for frame in own_frames(sys._getframe()))
     if {"close", "__del__"}.isdisjoint(callers):

@@ -19,7 +19,11 @@ _SEVERAL = -1
 
 
 class LineOrder:
-    """Records who writes to these files, given with their layers. Create it before the fork."""
+    """Records which workers write to the program's text files. Create it before the fork.
+
+    `files` has each file with its layers from `plain_files`. The files of log handlers among
+    the `objects` get no warning.
+    """
 
     def __init__(self, files: Mapping[OpenDescriptor, list[Any]], objects: list[Any]) -> None:
         handlers = instances(objects, *LOG_HANDLERS)

@@ -50,7 +50,7 @@ def _is_database(file: OpenDescriptor) -> bool:
 
 
 def flush_caches(objects: list[object]) -> None:
-    """Make the libraries write what they hold."""
+    """Flush the files of h5py, netCDF4 and PyTables that are among these objects."""
     flushes = [each.sync for each in instances(objects, "netCDF4.Dataset") if each.isopen()]
     flushes += (each.flush for each in instances(objects, "tables.File"))
     files = set()
@@ -63,9 +63,11 @@ def flush_caches(objects: list[object]) -> None:
 
 
 def with_unsaved_data(files: list[OpenDescriptor], objects: list[object]) -> list[str]:
-    """At the end of a worker: return the paths for which the libraries hold data of tasks.
+    """Return the paths of the files for which HDF5 or netCDF still holds data of tasks.
 
-    They flush into empty files, because the flushes of several workers would damage a real one.
+    Call this only when a worker ends. It redirects the descriptors to empty files, flushes the
+    libraries, and sees which of those files have grown. Flushing into the real files from
+    several workers would damage them.
     """
     if not files or not instances(objects, *CACHING):
         return []

@@ -1,7 +1,9 @@
-"""Lets the programs of tasks print to a bare descriptor, such as that of `tempfile.mkstemp`.
+"""Lets subprocesses of tasks append to a descriptor that the program has opened.
 
-Each worker has its own position there, because tasks may read. It returns to the shared one
-when a task makes the descriptor the output of a program.
+An example is ``subprocess.run(command, stdout=fd)``, with an `fd` from `tempfile.mkstemp`. Each
+worker normally has its own position in such a file, because tasks may read it. Subprocesses
+would then overwrite each other's output. So when a task passes the descriptor as `stdout` or
+`stderr`, the worker goes back to the position that it shares with the others.
 """
 
 from __future__ import annotations
@@ -42,6 +44,10 @@ def share_with_programs(files: Iterable[OpenDescriptor], warn: Callable[[str], o
 
 
 def was_appended(file: OpenDescriptor) -> bool:
-    """In the program: return whether such a file has grown along with the shared position."""
+    """Return whether subprocesses have only appended to a file, which needs no warning.
+
+    Call this in the program. It checks that the file has grown, and ends at the shared
+    position.
+    """
     size = os.fstat(file.fd).st_size
     return _may_be_log(file) and file.position < size == os.lseek(file.fd, 0, os.SEEK_CUR)

@@ -18,7 +18,7 @@ WARNING = (
 
 
 class InheritedQueues:
-    """The queues among the objects. Create it when a worker begins."""
+    """Watches a worker's copies of the program's queues. Create it when the worker starts."""
 
     def __init__(self, objects: list[object]) -> None:
         queues = instances(objects, *KINDS)

@@ -20,19 +20,25 @@ def kinds() -> frozenset[type]:
 
 
 class ProgramResources:
-    """What the program has open. Create it just before the fork, and drop it after the map.
+    """The files, connections, pools and queues that the program has open during a map.
+
+    Create it just before the fork. Drop it after the map, because it keeps these objects alive.
 
     Parameters
     ----------
     objects
-        All of the program's objects of the `kinds`.
+        All objects of the program whose classes are among `kinds`.
+    fds
+        The program's open file descriptors.
 
     Attributes
     ----------
     connections
-        Those that workers lose. Clear it to leave them shared.
+        The sockets and pipes from which each worker disconnects. Clear the list before the fork
+        to leave them shared.
     has_threads
-        Whether the program runs threads, for which a worker could wait in vain.
+        Whether the program runs other threads. A worker lacks them, and could wait for one
+        forever.
     after_task
         In a worker: the functions to call after each task.
     """

@@ -1,7 +1,8 @@
-"""Lets several workers write through their copies of one Python file.
+"""Lets several workers write through their copies of one Python file object.
 
-The layers of a file call each other's methods by name. So an attribute on a lower layer also
-sees the calls of those who keep a method of the top one, as a `csv.writer` does.
+A file object consists of *layers*: a text layer, a buffer, and the raw file. This module
+replaces methods of the lower layers, which the upper ones look up at each call. So it also sees
+the writes of a `csv.writer`, which has kept the top layer's original ``write`` method.
 """
 
 from __future__ import annotations
@@ -45,20 +46,23 @@ def flush_before_fork(layers: list[Any]) -> None:
 
 
 class SharedWriter:
-    """A worker's side of a file that the program has open for writing.
+    """Controls one worker's writes to a file that the program has open for writing.
 
-    If the program stands at the end, all workers append at its position, as do the programs
-    that tasks start. A worker that seeks gets its own position. Text is held back until its
-    task flushes or ends, so that the lines of one task stay whole and together.
+    If the program's position is at the end of the file, all workers and their subprocesses
+    share that position, and so append. A worker that seeks gets its own position. Text is held
+    back until its task flushes or ends, so that the lines of one task stay whole and together.
 
     Parameters
     ----------
+    layers
+        The objects that make up the file, from the top one to the raw one.
     warn
-        Called at a write that may not give what a loop gives.
+        Called at a write that may give another file than a plain loop would, such as a binary
+        one.
     note_write
         Called with the descriptor when text is appended.
     has_codec
-        Whether a binary file is that of `codecs.open`, and so has text.
+        Whether the file is a binary one below `codecs.open`, and so gets text.
     """
 
     def __init__(
