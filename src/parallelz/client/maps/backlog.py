@@ -20,12 +20,17 @@ UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
 
 
 class Backlog:
-    """The tasks whose results the loop has not taken, and the memory of the finished ones.
+    """Counts the results that wait behind a slow item, and the memory that they take.
 
     Parameters
     ----------
+    count_engines
+        Returns the present number of engines.
+    sequences
+        The inputs of the map.
     ends_at_error
-        Whether the items after a failed one are needless.
+        Whether the first error ends the map, so that no item after a failed one need be
+        submitted.
     """
 
     def __init__(
@@ -70,7 +75,11 @@ class Backlog:
             self._has_failed |= answer.status != "ok"
 
     def wants_more(self) -> bool:
-        """Return whether engines are about to idle, and the last `measure` has left room."""
+        """Return whether to submit more items although the next result is still missing.
+
+        That is so if the engines are about to run out of tasks, and the waiting results were
+        within the limits at the last `measure`.
+        """
         engine_count = self._engine_count  # because any thread may ask
         is_full = (
             self._nbytes >= BYTES_MAX or len(self._sizes) >= TASKS_PER_ENGINE_MAX * engine_count
@@ -81,10 +90,11 @@ class Backlog:
         return unfinished < UNFINISHED_PER_ENGINE * engine_count
 
     def spare_count(self, read_count: int) -> int:
-        """Return how many more items may be read early.
+        """Return how many more items may be read early, after `read_count` have been read.
 
-        Only those that are known to be there, because the loop may feed its own input. That
-        would then end too soon, or wait forever.
+        Only items that are known to exist count, so a generator gives 0. The loop over the
+        results may be feeding that generator, which would end too soon or block if it were read
+        early.
         """
         return min(_left_in(each, read_count) for each in self._sequences)
 

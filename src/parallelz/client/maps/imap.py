@@ -72,7 +72,10 @@ STEP_MAX = 64
 
 STEP_S = 0.064
 STEP_BYTES = 1024 * 1024
-"""The tasks of a step together run no longer, and their results are no larger."""
+"""The limits for tasks that are submitted together: the total size of their results.
+
+`STEP_S` is the limit for their total running time.
+"""
 
 MaxOutstanding = SupportsIndex | Literal["auto"]
 
@@ -117,7 +120,7 @@ class Group:
         return value
 
     def items(self, place: int, show: Show) -> list[ResultValue] | Failed:
-        """Return the same, with the results of the task's items in a list."""
+        """Like `value`, but return a list with one result for each item of the task's chunk."""
         value = self.value(place, show)
         return value if self.lengths[place] > 1 or type(value) is Failed else [value]
 
@@ -277,7 +280,12 @@ class LazyMapIterator(ResultIterator):
         return self
 
     def _may_be_large(self) -> bool:
-        """Decide by the same rule as `AsyncMapResult.is_worth_splitting`."""
+        """Return whether the results may be large enough to leave them on their hosts.
+
+        This matters when they are the input of another map. A short map always counts. For a
+        long one, this waits for the next result and looks at its size.
+        `AsyncMapResult.is_worth_splitting` has the same rule.
+        """
         if self._is_short or not self._pending:
             return self._is_short
         self._connection.wait(self._has_next)
@@ -530,7 +538,11 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
 
 
 def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
-    """Do the same for an input that may change its earlier items."""
+    """Like `_chunks_of`, for an input that changes items after it has yielded them.
+
+    An example is a generator that refills one list. Each chunk has its items as they were when
+    they were read.
+    """
     log = UndoLog()
     while True:
         try:

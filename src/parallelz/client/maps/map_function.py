@@ -1,4 +1,4 @@
-"""The function of one map, with the parts of the program that its mode sends along."""
+"""Prepares the function of a map, with the script's names and the changes to modules."""
 
 from __future__ import annotations
 
@@ -24,18 +24,22 @@ if TYPE_CHECKING:
 
 
 class MapFunction:
-    """Defines the function of one map. A lazy map keeps this, which checks its later items.
+    """Pickles the function of one map, together with the state of the program that it needs.
+
+    The map's `mode` says what that includes. A lazy map keeps this object, because it also
+    checks the items that are read later.
 
     Parameters
     ----------
     is_cached
-        Then `sent` is the plain function, because the cache adds the parts of the script that
-        its keys cover; see `CallKeys.shipped`.
+        Whether the map has a cache. If so, `sent` is the plain function, because the cache
+        itself adds those parts of the script that its keys cover; see `CallKeys.shipped`.
 
     Attributes
     ----------
     sent
-        The function with the parts of the script that it may look up.
+        The callable to submit: the function, wrapped with the parts of the script that it may
+        look up without naming them, as through ``globals()``.
     """
 
     def __init__(
@@ -81,7 +85,11 @@ class MapFunction:
         return changes if changes.has_any() or definitions.has_patched else None
 
     def with_changes(self) -> Any:  # noqa: ANN401 - any callable
-        """Return `sent`; if the map brings changes, as it is now and together with them."""
+        """Return the function to submit, including the changes to the user's modules.
+
+        If there are changes to send, the function is pickled now, and the result is a `Fixed`.
+        Otherwise the result is `sent`.
+        """
         return self.sent if self.changes is None else self.fixed(self.sent)
 
     def definition_of(self, function: Function) -> Definition:
@@ -93,7 +101,11 @@ class MapFunction:
             return self.connection.definitions.of(function, mode, self.changes)
 
     def sharing_files(self) -> AbstractContextManager[None]:
-        """Let workers on this computer map the files of the arrays that the block pickles."""
+        """Return a context in which a memory-mapped array is pickled as its file's name.
+
+        That applies only if all workers are on this computer, where they can map the file
+        themselves.
+        """
         if self.mode.copies is None or not self._are_engines_local:
             return nullcontext()
         # The history of the user's cluster keeps smaller arguments, and needs their content.
@@ -106,7 +118,10 @@ class MapFunction:
         return hosts <= {host_id()} and self.connection.starts_only_local_engines()
 
     def fixed(self, function: Function) -> Fixed:
-        """Return the same as `Connection.fixed` does, for several calls."""
+        """Pickle a function as it is now, so that several submissions can use that one state.
+
+        This is `Connection.fixed` with the mode and the module changes of this map.
+        """
         if not isinstance(function, Fixed):
             definition = self.definition_of(function)
             ids = self.connection.definitions.ids_reached_by(function)

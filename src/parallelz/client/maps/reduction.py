@@ -117,7 +117,11 @@ def _host_of(item: object) -> object:
 def _narrowed(
     f: object, items: list[ResultValue], submit: Submit, count_max: int, size: int = FAN_IN
 ) -> list[ResultValue]:
-    """Combine `size` neighbours at a time, so that each task starts as soon as these exist."""
+    """Submit reductions of `size` neighbours at a time, until `count_max` items are left.
+
+    Return those items, which may be unfinished results. There may be fewer than `count_max`.
+    Each task can start as soon as its own inputs exist.
+    """
     while len(items) > count_max:
         groups = (items[start : start + size] for start in range(0, len(items), size))
         items = [submit((f, group)) if len(group) > 1 else group[0] for group in groups]

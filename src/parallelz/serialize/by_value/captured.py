@@ -20,14 +20,18 @@ from parallelz.system.signals.signal_errors import has_dumped
 
 
 class Survey:
-    """Reads data to find the code and the members in it.
+    """Pickles data without keeping the pickle, to find out what is in it.
+
+    It finds the functions and classes that would be sent by value, and the *members*: the
+    mutable objects in the data. One survey can read several objects, and counts what they share
+    once.
 
     Attributes
     ----------
     is_complete
-        Whether everything could be read.
+        Whether everything that was read could be pickled.
     size
-        How large the pickle of that would be.
+        Counts the bytes of the pickle.
     """
 
     def __init__(self) -> None:
@@ -42,12 +46,15 @@ class Survey:
         return self._pickler.outside[count:]
 
     def members(self) -> Members:
-        """Return the members of all that was read."""
+        """Return the mutable objects in everything that was read, by their ids."""
         return members_in(objects_read_by(self._pickler))
 
 
 def members_of(root: object, *, is_carried: bool = False) -> Members:
-    """Return the members of all data that `walk` finds."""
+    """Return the mutable objects that a value or function refers to, by their ids.
+
+    With `is_carried`, those that it reaches only through globals or classes are left out.
+    """
     survey = Survey()
     for _ in walk(root, survey.code_in, is_carried=is_carried):
         pass

@@ -35,14 +35,14 @@ _START_BYTES = len(_START) + 4 + len(pickle.POP)
 
 
 class PickledClass(NamedTuple):
-    """A class, ready to be sent.
+    """The pickle of a class that is sent by value.
 
     Attributes
     ----------
     id
-        Which class it is, for all processes; see `class_states`.
+        Identifies the class in all processes; see `class_states`.
     digest
-        Of `data`, which may differ for the same class.
+        The digest of `data`. Unlike the id, it changes when an attribute of the class does.
     """
 
     id: str
@@ -99,7 +99,11 @@ class ClassCache:
         return kept.pickled
 
     def members_of(self, class_ids: Iterable[int]) -> set[int]:
-        """Return the ids of the members of those classes whose methods read global data."""
+        """Return the ids of the mutable objects that some cached classes refer to.
+
+        `class_ids` are the `id` values of the classes. Only classes whose methods read mutable
+        globals of the script count.
+        """
         found = filter(None, map(self._kept.get, class_ids))
         return set[int]().union(
             *(kept.watch.members for kept in found if kept.watch.reads_data)
@@ -168,12 +172,14 @@ def head_of(classes: Classes) -> bytes:
 def arrived_class(
     class_id: str, digest: Digest, data: bytes | None, load: Callable[[bytes], type]
 ) -> type:
-    """Return the class here, after unpickling it if it is new or has changed.
+    """Return this process's version of a class that a pickle refers to.
+
+    The class is unpickled with `load` only if it is new here, or has changed.
 
     Parameters
     ----------
     data
-        None: a function has brought it.
+        The pickle of the class. None: it came with a function, and `bring` has registered it.
     """
     kind: type | None = class_states.class_with(class_id)
     if kind is not None and class_states.is_of_this_process(kind):
@@ -211,7 +217,10 @@ def prefix_in(data: bytes) -> bytes:
 
 
 def without_unused(data: bytes) -> bytes:
-    """Return a pickle whose prefix has None for all that the rest does not refer to."""
+    """Return a smaller pickle, without the objects in its prefix that it does not use.
+
+    Each is replaced by None, so that the others keep their numbers in pickle's memo.
+    """
     import pickletools
 
     prefix = prefix_in(data)

@@ -125,9 +125,11 @@ def _version_of(kind: Class, digest: Digest) -> str:
 
 
 def _registries_in(attributes: dict[str, object]) -> _Names:
-    """Return the names of containers with functions. Each function is a new object on arrival.
+    """Return the names of the class attributes that are containers of functions.
 
-    So code that looks for a function there needs a registry that came with the same pickle.
+    Unpickling creates a new object for each function. So a test such as ``f in Model.handlers``
+    works only if the container came in the same pickle as `f`. Such an attribute is therefore
+    set again with each pickle, even if the class has not changed.
     """
     return tuple(
         name
@@ -138,16 +140,18 @@ def _registries_in(attributes: dict[str, object]) -> _Names:
 
 
 def with_version(kind: Class, found: object, digest: Digest, *, is_in_function: bool) -> object:
-    """Return how to create a class, with a version that changes if the class does.
+    """Add a version to cloudpickle's reduce value for a class, and return the result.
+
+    The receiver sets the attributes of the class only when the version changes.
 
     Parameters
     ----------
     found
-        How cloudpickle creates it.
+        The reduce value from cloudpickle.
     digest
-        Changes if an attribute does, also in place.
+        A digest of the attributes, which also changes if one is changed in place.
     is_in_function
-        Whether it is sent with a function, and not with an argument.
+        Whether the class is sent with a function, and not with an argument.
     """
     match found:
         case (make, (*_, str(tracker_id), None) as made_of, state, None, None, set_state):

@@ -54,7 +54,7 @@ _vars: Reader = partial(map, vars)
 
 
 class Group(NamedTuple):
-    """Plain objects of one class, and the parts that they had."""
+    """Objects of one class, with a record of their items and attributes at one moment."""
 
     objects: Sequence[Any]
     parts: dict[Reader, list[object]]
@@ -75,26 +75,31 @@ class Group(NamedTuple):
 
 
 class Contents:
-    """The plain objects in a value, and those at which they end.
+    """An inventory of the objects inside a value.
+
+    The search enters *plain* objects: built-in containers and ordinary instances. It lists all
+    other objects without looking into them.
 
     Attributes
     ----------
     groups
-        The state of the plain objects that can change.
+        The items and attributes that the mutable plain objects have now, to notice changes
+        later.
     members
-        The plain members and the `arrays`, in the same order for equal values.
+        The mutable plain objects and the `arrays`, by their ids. Equal values give the same
+        order.
     classes
-        Those of the plain instances.
+        The classes of the ordinary instances.
     code
         The functions and classes that are sent by value.
     arrays
-        The arrays that hold no objects.
+        The numpy arrays that hold no Python objects.
     opaque
         All other objects. Only a pickler can tell what is in them.
     part_count
         The number of references in the plain objects.
     is_tree
-        Whether each member occurs only once, and nothing is opaque.
+        Whether no mutable object occurs twice, and nothing is opaque.
     """
 
     def __init__(self, value: object) -> None:
@@ -309,6 +314,9 @@ def _has_own_rule(kind: type) -> bool:
 
 
 def hooks_of(kind: type) -> list[object]:
-    """Return what changes if the objects of a plain class get another way to be pickled."""
+    """Return the methods and reducers that decide how the objects of a class are pickled.
+
+    If one of them is replaced, an earlier pickle of such an object is out of date.
+    """
     hooks = map(getattr, repeat(kind), _HOOKS, repeat(None))
     return [*hooks, copyreg.dispatch_table.get(kind), serializers.get(kind)]

@@ -32,11 +32,14 @@ UNREAD = Digest(b"")
 """Stands for the digest of a value that was not read, or that is too deep for pickle."""
 
 _PART_BYTES_MAX = 256
-"""If the average part of a value is larger, it takes longer than its entry in pickle's memo."""
+"""The most bytes per reference with which a value is still pickled without pickle's memo.
+
+A larger pickle probably repeats long strings, so the value is read again with the memo.
+"""
 
 
 class Reading(NamedTuple):
-    """The state of an object, and the members and the by-value code in it."""
+    """The digest of an object, the mutable objects in it, and its code that goes by value."""
 
     digest: Digest
     members: Members
@@ -44,7 +47,11 @@ class Reading(NamedTuple):
 
 
 def read(value: object, contents_of: Callable[[object], Contents] = Contents) -> Reading:
-    """Read any object. Code, and whatever cannot be copied, counts by its identity."""
+    """Return the digest and the contents of any object.
+
+    Of functions, classes and objects that cannot be pickled, only the identity enters the
+    digest.
+    """
     contents = contents_of(value)
     digest, pickler = digest_of_contents(contents)
     members = members_in(objects_read_by(pickler)) if contents.opaque else contents.members

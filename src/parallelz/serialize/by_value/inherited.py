@@ -71,11 +71,16 @@ from parallelz.system.processes.process_groups import signal_group
 from parallelz.system.processes.process_signals import SIGKILL, send_signal
 
 Digests = dict[str, Digest]
-"""By the names of an object's attributes; "" stands for everything else."""
+"""The digests of an object's parts, under the same keys as `_parts_of` gives them."""
 
 
 def _parts_of(obj: Any) -> dict[str, object]:  # noqa: ANN401 - any object
-    """Return the attributes of code, and under "" what cannot be assigned."""
+    """Split an object into the parts that are compared separately.
+
+    A function or class has one part for each attribute, so that a changed attribute can be sent
+    alone. The key "" has the rest: a function's code, defaults and closure, or the whole of any
+    other object. If that part changes, the whole object is sent.
+    """
     if not issubclass(type(obj), CODE):
         return {"": obj}
     parts = {
@@ -108,21 +113,28 @@ def scan_program(kinds: frozenset[type]) -> tuple[list[object], list[object]]:
 
 
 class Heritage:
-    """The objects that forks made from now on will have. Call `close` when they have ended.
+    """A record of the objects that forks made from now on will inherit.
+
+    Pickles for these forks, and from them, can name such an object by its id instead of copying
+    it. Call `close` when the forks have ended.
 
     Parameters
     ----------
     roots
-        Further objects, which forks use as they were.
+        Objects to record besides the variables of the script and of the user's modules, such as
+        the function and the sequences of a map.
     others
-        From `scan_program`.
+        The program's functions, classes, random generators and handles (such as locks), from
+        `scan_program`.
     mode
-        With `fresh_workers`, the forks only serve one map, so nothing is compared.
+        If it has `fresh_workers`, the forks serve only one map. The program cannot change
+        anything before that map, so no reference fork is started.
     may_overlap
-        Whether what is pickled may contain members of the inherited values. If not, these
-        values are not even read. Only for one call can this be known.
+        Whether data that is pickled later may contain mutable parts of the inherited values. If
+        not, these values are never read. A caller can rule that out only for a single map.
     is_partial
-        Whether `others` has only the code and handles that the program itself will pickle.
+        Whether `others` lists only the code and handles that the program itself will pickle.
+        Other classes are then looked up when a result needs them.
 
     Attributes
     ----------
@@ -131,7 +143,8 @@ class Heritage:
     modules
         The user's modules and settings.
     variables
-        The ids of the variables of these modules, of the script (""), and of their classes.
+        The id of each variable's value at the fork, by module ("" for the script) and name.
+        Class attributes have names such as ``Model.mass``.
     is_fork
         Whether this process is one of the forks.
     """
@@ -216,7 +229,10 @@ class Heritage:
         self._objects = {k: v for k, v in self._objects.items() if type(v) is weakref.ref}
 
     def take_over(self) -> None:
-        """Make this process, which is a fork, the heir."""
+        """Switch this record to the side of a fork. Call this in the fork, before any task.
+
+        The fork then keeps all recorded objects alive, and runs tasks in the script's globals.
+        """
         self.is_fork = True
         self._objects = {key: partial(_same, each()) for key, each in self._objects.items()}
         class_states.inherit(self._classes)
@@ -238,10 +254,11 @@ class Heritage:
         return found is not None and found() is obj
 
     def is_inherited_class(self, obj: object) -> bool:
-        """In a fork: return whether the program has this class of the user, listed or not.
+        """Return whether an object is a user's class that this fork has inherited.
 
-        Listing all classes takes longer than a short map. So the program looks for one only
-        when a result needs it, such as an object of a class that a function has defined.
+        It need not be recorded, because listing all classes takes longer than a short map. The
+        program looks for such a class only when a result needs it, as for an object of a class
+        that a function has defined. In the program itself, the answer is always False.
         """
         if not (self.is_fork and issubclass(type(obj), type) and is_code_by_value(obj)):
             return False
@@ -349,16 +366,20 @@ def _same(obj: object) -> object:
 
 
 class Inherited:
-    """Is unpickled as the receiver's own object.
+    """Stands in a pickle for an object that the receiver has inherited.
+
+    Unpickling it gives the receiver's own object, and not a copy.
 
     Attributes
     ----------
     code
-        The by-value code in the object, which is sent because of the globals that it reads.
+        The user's functions and classes in the object. They are pickled, too, because the
+        globals that they read may have changed.
     members
-        Its members.
+        The mutable objects inside the object, by their ids.
     changed
-        The digests and values of the attributes that the program has set; (): deleted.
+        The attributes that the program has set since the fork: a digest and a value for each
+        name, or () if the attribute was deleted.
     """
 
     def __init__(self, heritage: Heritage, obj: object) -> None:
@@ -391,7 +412,10 @@ def _name_of(obj: Any) -> tuple[str, ...]:  # noqa: ANN401 - any object
 
 
 class Comparison:
-    """Compares objects with what forks have, each only once: for one submission."""
+    """Decides which objects are still as the forks inherited them.
+
+    It remembers each answer, so use a new one for each submission.
+    """
 
     def __init__(self, heritage: Heritage) -> None:
         self.heritage = heritage
@@ -508,7 +532,11 @@ def prepare_for(function: object) -> None:
 
 
 def needs_no_reading(code: object) -> bool:
-    """Return whether code is inherited, and nothing that is pickled can overlap its data."""
+    """Return whether the data that a function or class refers to need not be searched.
+
+    That is so if the forks have inherited the code, and nothing that is pickled for them can
+    contain a part of its data; see `Heritage.may_overlap`.
+    """
     comparison = current.get()
     if comparison is None or comparison.heritage.may_overlap:
         return False
@@ -525,7 +553,11 @@ def has_variable(module: str, name: str, value: object) -> bool:
 
 
 def receiver() -> str:
-    """Return what distinguishes the receivers for which the same class is pickled otherwise."""
+    """Return a key for the forks that the present pickle is for; "" for other engines.
+
+    The same class has another pickle for each set of forks, so caches of pickles compare this
+    key.
+    """
     comparison = current.get()
     return "" if comparison is None else comparison.heritage.token
 

@@ -438,7 +438,11 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         return None if reads_annotations(self._root) else {*map(id, walk(self._root))}
 
     def _isolate(self, annotation: object) -> object:
-        """Like `_portable`, but classes that only annotations name may fail to arrive, too."""
+        """Like `_portable`, but also protect the task from the classes in an annotation.
+
+        A class that only annotations name is pickled separately. If the receiver cannot load
+        it, the annotation becomes text, and the function still arrives.
+        """
         if id(annotation) in self._isolated:
             return self._isolated[id(annotation)][1]
         found = self._portable(annotation)
@@ -454,9 +458,10 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         return found
 
     def _portable(self, annotation: object, substitute: object = None) -> object:
-        """Return what arrives as a value, or as a substitute or text if it cannot travel.
+        """Wrap an annotation so that it arrives as `substitute` if it cannot be sent or loaded.
 
-        Few tasks read annotations, so none may fail because of one.
+        The default substitute is the annotation's text. Few tasks read annotations, so none may
+        fail because of one.
         """
         if type(annotation) in (str, type(None)) or any(annotation is k for k in _COMMON):
             return annotation

@@ -88,28 +88,30 @@ class Summary(NamedTuple):
 
 
 class Snapshot:
-    """Everything that a function, class or other object refers to.
+    """A record of all that a function, class or other object refers to, to notice changes.
 
     Parameters
     ----------
     watched
-        Is sent by value. Its own parts are not watched if it is a function.
+        An object that is sent by value. If it is a function, its own defaults, closure and
+        attributes are not checked for being replaced.
     nbytes_max
-        The limit for the size of its data. A part of a plain object counts as one byte, which
-        is the least that it takes in a pickle.
+        The most data to record; with more, `is_complete` is false. Each item or attribute of a
+        plain object counts as one byte, which is the least that it takes in a pickle.
     contents_of
-        Reads a value; that of a `ContentsCache` saves others from reading it again.
+        Lists the objects in a value. Pass `ContentsCache.of` to share that work with other
+        code.
 
     Attributes
     ----------
     is_complete
         Whether `is_unchanged` notices every change.
     imports
-        Names of modules that the functions import when they run.
+        The names of the modules that the functions import when they run.
     large
-        The values that have many parts or bytes, by their ids.
+        A `Summary` of each value that has many parts or bytes, by the value's id.
     nbytes
-        The memory that this object needs for comparing.
+        The memory that this record takes.
     """
 
     def __init__(
@@ -136,7 +138,7 @@ class Snapshot:
 
     @functools.cached_property
     def members(self) -> Members:
-        """The members of its data."""
+        """The mutable objects in the recorded data, by their ids."""
         if len(self._members) == 1:
             return self._members[0]
         return functools.reduce(operator.ior, self._members, {})

@@ -28,11 +28,14 @@ KINDS = frozenset([*_STARS, *_WITH_VALUE, "ParamSpecArgs", "ParamSpecKwargs"])
 _OF_ENUM = ("_name_", "_value_", "_sort_order_", "_inverted_", "__objclass__")
 _Attributes = dict[str, object]
 _Optional = Callable[[object, object], object]
-"""Returns what arrives as the first value, or as the second if the first cannot travel."""
+"""Wraps a value for pickling, given a substitute that arrives if the value cannot."""
 
 
 def reduce_type_form(form: Any) -> object:  # noqa: ANN401 - see `KINDS`
-    """Return how to create such an object, or NotImplemented if it can be imported."""
+    """Return the reduce value of a type alias, type parameter or `NewType`.
+
+    Return NotImplemented if the receiver can import it.
+    """
     kind: Any = type(form)
     if kind.__name__ in ("ParamSpecArgs", "ParamSpecKwargs") and kind.__module__ == "typing":
         return (getattr, (form.__origin__, kind.__name__.removeprefix("ParamSpec").lower()))
@@ -57,7 +60,12 @@ def reduce_type_form(form: Any) -> object:  # noqa: ANN401 - see `KINDS`
 
 
 def values_of(form: Any) -> dict[str, object] | None:  # noqa: ANN401 - any object
-    """Return what such an object of the program stands for; None for other objects."""
+    """Return a dict with the type behind a user's alias, `NewType` or the like.
+
+    For ``NewType("Id", int)``, it contains `int`. The forms are those in `KINDS`, without
+    `TypeVar` and the parts of a `ParamSpec`. Return None for any other object, and for one that
+    can be imported.
+    """
     kind = type(form).__name__
     if kind not in (*_WITH_VALUE, "ParamSpec", "TypeVarTuple") or not _is_by_value(form):
         return None
@@ -156,7 +164,10 @@ def _construct(name: str, make: functools.partial[Any], module: str) -> object:
 
 
 def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: ANN401
-    """Return how to create a class, given how cloudpickle would."""
+    """Add to cloudpickle's reduce value for a class (`found`) what cloudpickle omits.
+
+    That concerns ``__slots__``, the bases of a `TypedDict`, and the members of an enumeration.
+    """
     if isinstance(kind, enum.EnumMeta):
         return _with_members(kind, found, optional)
     match found:
@@ -182,7 +193,10 @@ def attributes_of_members(kind: Any) -> dict[str, _Attributes]:  # noqa: ANN401 
 
 
 def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN401 - any class
-    """Return what may change in the members of an enumeration: whose, which attribute, what."""
+    """Return the values in an enumeration's members that may change; [] for other classes.
+
+    Each entry has the name of the member, the name of the attribute, and the value.
+    """
     if not isinstance(kind, enum.EnumMeta):
         return []
     members: Any = kind.__members__.items()

@@ -83,7 +83,10 @@ def _carried_by(code: object) -> list[object]:
 
 
 def helpers_of(code: object) -> list[object]:
-    """Return the user's functions that one of them names, also as attributes of modules."""
+    """Return the user's functions that a function names, as ``solve`` or ``lab.solve``.
+
+    Return [] unless `code` is itself one of the user's functions.
+    """
     if type(code) is not FunctionType or not is_own(code.__globals__.get("__name__")):
         return []
     named = _named_by(code)
@@ -125,17 +128,23 @@ def walk(
     is_carried: bool = False,
     inside: Callable[[Any], Iterable[object]] = sent_with,
 ) -> Iterator[object]:
-    """Yield the wrappers, functions, classes and modules that an object leads to.
+    """Yield the functions, classes, modules and wrappers that an object leads to.
+
+    Wrappers are the types in `PARTS_OF`, such as tuples, partials and bound methods. Data, such
+    as a list or an instance, is neither yielded nor entered, but passed to `code_in`.
 
     Parameters
     ----------
     code_in
-        Called with all other objects that can change, and with long tuples; returns the code to
-        visit in each.
+        Called with each object of data that can change, and with each long tuple. It returns
+        the objects in it at which the walk continues.
     is_carried
-        Whether to leave out global values, classes and the functions of `functools.cache`.
+        Whether to follow only what a callable holds itself, such as its closure and defaults.
+        Globals, the attributes of classes and the functions behind `functools.cache` are left
+        out.
     inside
-        Returns the objects to visit in a function, class or module.
+        Returns the objects to visit next, given a function, class or module. By default, these
+        are the ones that are shipped with it.
     """
     waiting: list[Any] = [root]
     seen = {id(MISSING)}
@@ -221,7 +230,10 @@ def has_own_parts(function: FunctionType) -> object:
 
 
 def own_parts(function: FunctionType) -> list[object]:
-    """Return the function's own values, with names where they have one."""
+    """Return a function's defaults, attributes and closure values as one flat list.
+
+    Keyword defaults and attributes contribute both their names and their values.
+    """
     parts: list[object] = list(function.__defaults__ or ())
     for named in (function.__kwdefaults__, vars(function)):
         if named:

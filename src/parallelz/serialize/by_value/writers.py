@@ -92,12 +92,13 @@ def attributes_set_by(code: CodeType) -> frozenset[str]:
 
 
 def writers_among(functions: Iterable[FunctionType], members: Iterable[object] = ()) -> Writers:
-    """Return the code of functions and their helpers, and whether it may change a value.
+    """Collect the code of functions and their helpers, and guess if it may change a value.
 
     Parameters
     ----------
     members
-        The mutable objects in the value. Their methods write, unless they are known to read.
+        The mutable objects in that value. A call of one of their methods counts as a change,
+        unless the method is known to only read.
     """
     changing = _CHANGING.union(*map(changing_methods, set(map(type, members))))
     found: dict[str, set[object]] = {}
@@ -115,7 +116,11 @@ def writers_among(functions: Iterable[FunctionType], members: Iterable[object] =
 
 
 def certain_writers(functions: Collection[FunctionType], value: object) -> Writers:
-    """Like `writers_among`, for a value that is too large to send again on a mere suspicion."""
+    """Like `writers_among`, but report a change only if code changes this very global.
+
+    An example is ``table[key] = x``. This is for a value that is too large to send again merely
+    because some code might change it.
+    """
     is_list = type(value) is list
     changed = (f.__globals__.get(k) for f in functions for k in _targets(f.__code__, is_list))
     return Writers(writers_among(functions).code, any(each is value for each in changed))

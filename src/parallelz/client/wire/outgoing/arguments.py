@@ -25,19 +25,26 @@ T = TypeVar("T")
 
 
 class OpenCall:
-    """A call whose arguments are being pickled.
+    """A call whose arguments are being pickled. It collects the results among them.
+
+    In ``view.apply(f, earlier)``, the task behind the `AsyncResult` `earlier` becomes an
+    *input*, whose value the controller provides later.
 
     Parameters
     ----------
     ledger
-        Tasks in this ledger can be inputs. None: wait for all results instead.
+        The client's pending tasks, which can become inputs. None: pickling waits for each
+        result instead.
     is_direct
-        Only results that are ready can be inputs, because later tasks could not pass the call.
+        Whether the call is for one particular engine. Then only finished results can be inputs,
+        because a waiting call would block the later tasks of that engine.
 
     Attributes
     ----------
-    inputs, holds
-        The tasks whose results are arguments, and what keeps these results, in order.
+    inputs
+        The ids of the tasks whose results are arguments.
+    holds
+        For each input, an object that keeps its result from being freed.
     """
 
     __slots__ = ("_numbers", "holds", "inputs", "is_direct", "ledger")

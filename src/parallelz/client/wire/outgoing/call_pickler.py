@@ -76,12 +76,15 @@ Dumped = tuple[Definition, Payload]
 
 
 class Seen:
-    """What the earlier single calls of a client say about the arguments of its next one.
+    """Remembers the arguments of a client's single calls, to notice repeated large ones.
+
+    If ``apply(f, table, i)`` runs in a loop, the table then need not be sent with each call.
 
     Attributes
     ----------
     varying
-        The names of the functions whose last large call had large new data.
+        The names of the functions whose last large call had large new data. Their next
+        arguments are not expected to repeat.
     """
 
     def __init__(self, ledger: Ledger) -> None:
@@ -113,9 +116,11 @@ class Seen:
         return self._arguments.get(id(argument)) is argument
 
     def expects_repeat(self, argument: object, *, is_changed: bool) -> bool:
-        """Return whether an argument that was changed in place may stay as it is now.
+        """Return whether to expect that a changed argument will now be sent again unchanged.
 
-        That is assumed for the 1st, 2nd, 4th... call in a row that finds it changed.
+        `is_changed` says whether it was changed in place since its last call. The answer is
+        True for the 1st, 2nd, 4th, 8th... call in a row that finds it changed, so an argument
+        that changes at each call causes few wasted attempts.
         """
         count = (self._change_counts.get(id(argument)) or 0) + 1 if is_changed else 0
         self._change_counts.put(id(argument), count)
@@ -127,7 +132,7 @@ class Seen:
 
 
 class CallPickler:
-    """Pickles the calls of one submission; create it just after the function's definition.
+    """Pickles the calls of one submission. Create it just after the function was pickled.
 
     There is no lock, because pickling a call may take long: it waits for unfinished results
     among the arguments.
@@ -135,18 +140,20 @@ class CallPickler:
     Parameters
     ----------
     seen
-        For a single call, which updates it. None: its large arguments are sent with it.
+        The record of earlier single calls, which a single call reads and updates. None: the
+        large arguments of a single call are always sent with it.
     is_direct
-        Use `seen` only for other hosts, and wait for a repeat instead of expecting one.
+        Whether the call is for particular engines. Then a large argument is sent separately
+        only if engines are on other hosts, and only after it has really been repeated.
 
     Attributes
     ----------
     classes
-        Those that the function must bring for the calls that have kept its definition.
+        Collects the classes of the arguments, which must be sent with the function.
     comparison
-        What the engines have inherited, if they are forks.
+        Tells what the engines have inherited, if they are forks. Otherwise None.
     ids
-        The ids of the objects that the function refers to, and perhaps of others.
+        The ids of the mutable objects that the function refers to, and possibly more.
     """
 
     def __init__(
@@ -171,7 +178,11 @@ class CallPickler:
         self._separating: dict[tuple[int, ...], bool] = {}  # see `_would_separate`
 
     def shares(self, value: object) -> bool:
-        """Return whether a value, such as a call, overlaps what the function refers to."""
+        """Return whether a value contains a mutable object that the function refers to, too.
+
+        For example, an argument is ``NODES[3]``, and the function reads the global `NODES`. The
+        two must then be pickled together, or the task would see two different nodes.
+        """
         if not self.ids:
             return False
         survey = Survey()
@@ -183,12 +194,19 @@ class CallPickler:
         return self._would_separate(tuple(k for k in found if issubclass(type(k), type)))
 
     def is_separated_by(self, classes: Classes) -> bool:
-        """Return whether calls with objects of these classes must be joint."""
+        """Return whether calls with objects of these classes must be pickled with the function.
+
+        See `_would_separate` for the reason.
+        """
         kinds = (class_with(each.id) for each in classes.values())
         return bool(self.ids and classes) and self._would_separate(tuple(kinds))
 
     def _would_separate(self, classes: tuple[object, ...]) -> bool:
-        """Return whether classes bring copies of what the function has under other names."""
+        """Return whether pickling classes apart from the function would duplicate an object.
+
+        That happens if their methods read a global that contains a mutable object, and the
+        function reaches the same object in another way, such as under another name.
+        """
         key = tuple(map(id, classes))
         if classes and key not in self._separating:
             read, brought = globals_read_by(self._function), globals_read_by(classes)
@@ -244,7 +262,12 @@ class CallPickler:
         return pickled, graphs
 
     def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
-        """Offer engines a loan of the first joint call's copies, or warn of the cost."""
+        """Look for a cheaper way to send a map whose arguments are part of the function's data.
+
+        Each such call needs a copy of that data; `copies` are those of the first call. If
+        possible, engines get one copy that they lend to each task (see `loans`). The user is
+        warned if the copies still add up to more than `COPIED_BYTES_MAX`.
+        """
         count, nbytes = len(self._calls), sum(each.object_bytes for each in copies)
         if not parts_of(copies):  # the copies are cheap, and the history can keep the calls
             return

@@ -85,4 +85,4 @@ def _place_of(buffer: memoryview) -> int:
 
 
 def _nothing() -> None:
-    """Take the place of a reference to a copy."""
+    """Return None, like a weak reference to a copy that has been freed."""

@@ -70,7 +70,10 @@ def _assigned_by(function: object) -> set[str]:
 
 
 class Fixed(NamedTuple):
-    """A function as it was at one moment, for several calls that count as one."""
+    """A function that has been pickled, so that several submissions send the same state.
+
+    A lazy map uses this, so its later items do not see what the program has changed meanwhile.
+    """
 
     definition: Definition
     function: object = None  # for calls that share objects with it
@@ -86,7 +89,10 @@ def original_of(function: Function) -> object:
 
 
 def distinct_name(function: Function) -> str:
-    """Return the name of a function; for a lambda, with a mark of its code, not its values."""
+    """Return a function's name. A lambda's name gets a digest of its code appended.
+
+    So different lambdas have different names, but the values that they capture do not matter.
+    """
     if isinstance(function, Fixed):
         inner = function.definition if function.function is None else function.function
         return distinct_name(cast("Function", inner))
@@ -118,7 +124,9 @@ class _SlowChecks:
 
 
 class Definitions:
-    """The definitions of functions, and which of them the controller knows.
+    """Pickles a client's functions, and tracks which of them the controller already has.
+
+    A *definition* is a pickled function, which tasks name by its digest.
 
     Parameters
     ----------
@@ -132,7 +140,8 @@ class Definitions:
     Attributes
     ----------
     values
-        Large values that functions read or several tasks have as arguments.
+        The large values that are sent separately, because functions read them or several tasks
+        have them as arguments.
     initializers
         What engines run before the tasks of this client.
     versions
@@ -140,12 +149,13 @@ class Definitions:
     heritage
         What the engines have inherited. None: they are not forks of this program.
     has_patched
-        Whether a map has brought changes to modules.
+        Whether any map has sent changes to the user's modules.
     kept
-        The definitions that the controller has, as they were sent. Each is in a tuple, which
-        all its submissions share, because there may be millions.
+        The definitions that the controller has, as they were sent, by digest. Each is wrapped
+        in a tuple that all its submissions share, because there may be millions of them.
     latest
-        The one that was needed last. It can be needed again without asking `needed`.
+        The entry of `kept` that was passed to `needed` last. A caller that uses the same
+        definition again may skip `needed`.
     """
 
     def __init__(
@@ -252,11 +262,18 @@ class Definitions:
         return definition
 
     def comparison(self) -> Comparison | None:
-        """Return what pickles for these engines refer to, for one submission."""
+        """Return a new `Comparison` with what the engines have inherited; None if not forks.
+
+        It caches its answers, so it must serve only one submission.
+        """
         return None if self.heritage is None else Comparison(self.heritage)
 
     def ids_reached_by(self, function: Function) -> Set[int]:
-        """Return at least the ids of a function's members, just after its definition."""
+        """Return the ids of the mutable objects that a function refers to, and possibly more.
+
+        Call this just after the function was pickled, because the answer comes from that
+        pickling.
+        """
         if type(function) is not FunctionType:
             if isinstance(function, Fixed):
                 return function.ids
@@ -329,7 +346,10 @@ class Definitions:
             self.kept.pop(digest, None)
 
     def keep(self, definition: Definition) -> Definition:
-        """Return a definition as it is sent, which the user cannot change."""
+        """Store a definition in `kept`, with copies of its buffers, and return the stored one.
+
+        The copies keep it unchanged if the user changes an array before it has been sent.
+        """
         kept = self.kept.get(definition.digest)
         if kept is None:
             data = definition.payload
@@ -345,10 +365,11 @@ class Definitions:
         return kept[0]
 
     def anew(self, definitions: Iterable[Definition]) -> list[Item]:
-        """Return these definitions, which were kept, for a controller that knows none.
+        """Start over with a controller that has no definitions; return the messages to send it.
 
-        They are only for tasks that were submitted before. Later tasks send theirs again,
-        because only then do both ends use them in the same order, and forget the same ones.
+        `definitions` are those of the tasks that were submitted earlier, and must be sent
+        again. They serve only these tasks. Later tasks send their definitions once more,
+        because only then do both ends use them in the same order, and so forget the same ones.
         """
         self._sent = SentDefinitions(on_drop=self._drop)
         self.latest = None

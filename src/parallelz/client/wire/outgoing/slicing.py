@@ -135,21 +135,26 @@ def _have_type(kind: type, values: Iterable[object], count: int) -> bool:
 
 
 class Slicer:
-    """Reads the calls of a map as far as they are needed, and pickles one slice at a time.
+    """Reads the calls of a map as they are needed, and pickles them one slice at a time.
+
+    A *slice* is a run of consecutive calls that travel in one message.
 
     Parameters
     ----------
+    unread
+        The calls of the map.
     pack
-        Copies slices that are too large for a message into shared memory, if there is any.
+        Copies a slice that is too large for a message into shared memory, if there is any.
     joint
-        Knows which objects the function refers to. Calls that share them fit into no slice.
+        Tells whether a call shares a mutable object with the function. Such a call must be
+        pickled together with the function, and so cannot be in a slice.
     take
         Reads calls into a list; see `calls_as_read`.
 
     Attributes
     ----------
     calls
-        The calls that were read and are in no slice yet.
+        The calls that have been read, and are not in a slice yet.
     classes
         The classes of the program that the slices need.
     """
@@ -179,10 +184,11 @@ class Slicer:
         return bool(self.calls)
 
     def pickled(self) -> Items | None:
-        """Return a slice of the first calls, or None if one of them needs `payload.dump`.
+        """Pickle the first of `calls` as one slice; return None if they must be pickled singly.
 
-        That is also so once the frames of the map take `BYTES_MAX`, because `Copies` knows when
-        it can avoid further copies.
+        They must if one of them needs `payload.dump`, or shares objects with the function. They
+        also must once the map's large items have taken `BYTES_MAX`, because single calls go
+        through `Copies`, which can avoid further copies.
         """
         with inherited.comparing(self._joint.comparison):
             return self._pickled()
@@ -259,19 +265,21 @@ MessageContent = Items | PreparedTask
 
 
 class OpenMap:
-    """Gives the parts of a map their numbers, and turns them into messages.
+    """A map that is still being submitted. It numbers the tasks, and builds their messages.
 
-    A submission grows while another thread stores its answers. Both change its `pending_count`,
-    which needs the GIL. Without it, a submission only grows until its first message has left.
+    Its `Submission` grows while another thread stores answers in it. Both threads change its
+    `pending_count`, which is safe only with the GIL. So on a Python without the GIL, a
+    submission stops growing when its first message is queued.
 
     Attributes
     ----------
     submissions
-        A new one begins where another call has taken numbers in between.
+        The submissions of the map. Each has consecutive task numbers, so a new one begins if
+        another call has taken numbers in between.
     count
-        How many tasks it has so far.
+        How many tasks the map has so far.
     expected_count
-        How many it will have, as far as that is known.
+        How many tasks it will have, as far as that is known.
     """
 
     def __init__(self, ledger: Ledger, now_s: float, options: TaskOptions | None) -> None:
