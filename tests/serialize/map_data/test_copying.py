@@ -5,7 +5,7 @@ import pickle
 import numpy as np
 import pytest
 
-from parallelz.serialize.map_data.copying import copied
+from parallelz.serialize.map_data.copying import Copier
 
 pd = pytest.importorskip("pandas")
 
@@ -23,7 +23,10 @@ TABLES = {
 def test_a_table_is_equal_and_separate(name):
     table = TABLES[name]
     expected = pickle.loads(pickle.dumps(table, 5))
-    [(alone,)], [(first, [second])] = copied([(table,)]), copied([(table, [table])])
+    [(alone,)], [(first, [second])] = (
+        Copier().copy([(table,)]),
+        Copier().copy([(table, [table])]),
+    )
     assert first is second
     for made in (alone, first):
         pd.testing.assert_frame_equal(made, expected)
@@ -34,7 +37,7 @@ def test_a_table_is_equal_and_separate(name):
 
 def test_the_objects_in_a_table_are_copied_too():
     cell = [1]
-    [(series, made)] = copied([(pd.Series([cell, "x"]), cell)])
+    [(series, made)] = Copier().copy([(pd.Series([cell, "x"]), cell)])
     assert series[0] is made is not cell
 
 
@@ -42,8 +45,8 @@ def test_the_objects_in_a_table_are_copied_too():
 def test_a_large_mapped_file_is_mapped_again_instead_of_copied(tmp_path):
     np.save(tmp_path / "table.npy", np.zeros(300_000))
     mapped = np.load(tmp_path / "table.npy", mmap_mode="r")
-    made = [copied([(each,)])[0][0] for each in (mapped, np.asarray(mapped))]
-    [(series,)] = copied([(pd.Series(np.asarray(mapped), copy=False),)])
+    made = [Copier().copy([(each,)])[0][0] for each in (mapped, np.asarray(mapped))]
+    [(series,)] = Copier().copy([(pd.Series(np.asarray(mapped), copy=False),)])
     np.load(tmp_path / "table.npy", mmap_mode="r+")[-1] = 7
     assert series.iloc[-1] == 7
     for each in made:

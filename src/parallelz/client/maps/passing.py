@@ -24,11 +24,10 @@ from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.protocol.safe_strings import printable
 from parallelz.serialize.by_value.captured import Survey, members_of
 from parallelz.serialize.by_value.inherited import Comparison, Inherited, comparing
-from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.conditions import dependent
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.functions.definitions import define, with_rows
-from parallelz.serialize.functions.whole_script import call_with_script
+from parallelz.serialize.functions.whole_script import call_with_script, without_script
 from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data import repeats
@@ -44,6 +43,7 @@ from parallelz.serialize.map_data.shared_values import (
 )
 from parallelz.serialize.map_data.sharing import (
     SAMPLE_STEP_MIN,
+    Entangled,
     Sharing,
     has_stand_ins,
     objects_of,
@@ -147,25 +147,17 @@ class _Plan(Sharing):
         if has_stand_ins(self._columns):
             return self._as_they_are()
         self.sends_rows = True
-        shared, records = self._shared(), dict[int, object]()
-        rows = (
-            with_placeholders(self._rows(), shared.placeholders, records)
-            if shared.values
-            else []
-        )
-        is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
+        shared, rows, is_entangled = self._shared_arguments()
         if not self._copies and (
             is_entangled
             or self._share_deeper_parts(shared)
             or self._overlaps_function(rows or self._rows())
         ):
             return self._carried()
-        if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
-            shared, rows = deeper
-        elif self._has_entangled_arrays or (is_entangled and shared.nbytes > VALUE_BYTES_MAX):
+        try:
+            shared, rows = self._safely_shared(shared, rows, is_entangled=is_entangled)
+        except Entangled:
             return self._as_they_are()  # `CallPickler` sends large arguments once
-        elif is_entangled:
-            shared, rows = SharedPickles(), []
         if self._may_inherit() and self._forks_should_copy(shared, rows or self._rows()):
             return self._by_number(shared)
         if not rows or self._history_needs_whole(shared, rows):
@@ -220,8 +212,7 @@ class _Plan(Sharing):
         heritage, function = self._heritage, self._function
         if heritage is None or self._copies:
             return self._fix(function)
-        if type(function) is partial and function.func is call_with_script:
-            function = function.args[1]  # forks have the whole script
+        function = without_script(function)  # forks have the whole script
         found = Comparison(heritage).reference(function)
         if found is None or isinstance(function, FunctionType | dependent):
             return self._fix(function)

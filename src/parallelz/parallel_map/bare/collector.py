@@ -21,7 +21,9 @@ from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output import footer, log_relay
 from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_interrupt
+from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
     from parallelz.parallel_map.bare.failures import Failure
@@ -36,8 +38,6 @@ class Collector:
         By task, in the order of their arrival.
     failed_count
         Also counts the failed items of chunks that return exceptions.
-    warnings
-        The texts that workers have sent, by their topics.
     """
 
     def __init__(self, job: Job) -> None:
@@ -47,7 +47,8 @@ class Collector:
         self._is_stored = bytearray(self._count)  # in `_values` or `failures`
         self.failures: dict[int, Failure] = {}
         self.failed_count = 0
-        self.warnings: dict[str, str] = {}
+        self._warnings: list[str] = []  # that workers have sent, and `warn` has not given yet
+        self._topics: set[str] = set()  # of all warnings so far
         self._copies_notice = CopiesNotice()
         self._has_skipped_breakpoint = False
 
@@ -82,10 +83,10 @@ class Collector:
         except BaseException as error:  # noqa: BLE001 - code of the user's classes may exit
             pass_on_interrupt(error)
             if len(records.tasks) == 1:
-                self.fail(
-                    records.tasks[0],
-                    _failures().unloadable(self._job, child, records.tasks[0], error),
-                )
+                from parallelz.parallel_map.bare.failures import unloadable  # slow to import
+
+                (task,) = records.tasks
+                self.fail(task, unloadable(self._job, child, task, error))
             else:
                 for task, body in zip(records.tasks, records.bodies, strict=True):
                     self._store(Records(ITEM, [task], [body]), child)
@@ -98,21 +99,27 @@ class Collector:
             is_stored[task] = RECORDED
 
     def _with_errors(self, chunk: list[object], child: Child) -> list[object]:
-        self.failed_count += sum(type(each) is FailedItem for each in chunk)
+        if not (count := sum(type(each) is FailedItem for each in chunk)):
+            return chunk
+        from parallelz.parallel_map.bare.failures import rebuilt  # slow to import
+
+        self.failed_count += count
         return [
-            _failures().rebuilt(self._job, child, each) if type(each) is FailedItem else each
+            rebuilt(self._job, child, each) if type(each) is FailedItem else each
             for each in chunk
         ]
 
     def _take_message(self, topic: str, details: list[Any], task: int, child: Child) -> None:
         match topic:
             case "failure":
-                self.fail(task, _failures().raised(self._job, child, task, *details))
+                from parallelz.parallel_map.bare.failures import raised  # slow to import
+
+                self.fail(task, raised(self._job, child, task, *details))
             case "warning":
-                self.warnings[details[0]] = details[0]
+                self._note_warning(details[0], topic=details[0])
             case "directory":
                 text = directory_warning(name_of(self._job.call.f), child.number, details[0])
-                self.warnings.setdefault(topic, text)
+                self._note_warning(text, topic=topic)
             case "copies":
                 self._copies_notice.show(details[0])
             case "log":
@@ -123,6 +130,16 @@ class Collector:
                 write_safely("stderr", skipped_breakpoint(details[0]))
             case _:
                 pass
+
+    def _note_warning(self, text: str, *, topic: str) -> None:
+        if topic not in self._topics:
+            self._topics.add(topic)
+            self._warnings.append(text)
+
+    def warn(self) -> None:
+        """Give the warnings that workers have sent since the last call, one for each topic."""
+        while self._warnings:
+            warn_user(self._warnings.pop(0), CorrectnessWarning)
 
     def fail(self, task: int, failure: Failure) -> None:
         """Record that a task has failed, unless it has an outcome already."""
@@ -180,9 +197,3 @@ class Collector:
             found = {k: each for k, each in found.items() if not isinstance(each, RemoteError)}
         with_writable_arrays(found)
         return found
-
-
-def _failures() -> Any:  # noqa: ANN401 - a module
-    from parallelz.parallel_map.bare import failures  # slow to import
-
-    return failures

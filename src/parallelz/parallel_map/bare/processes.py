@@ -70,12 +70,19 @@ class Child:
         self.row[TASK], self.row[BUSY_S] = NO_TASK, 0
 
         def work(restore_signals: Callable[[], object]) -> int:
-            restore_signals()
             variables = {
                 SLOT_VARIABLE: str(self.number),
                 OWNER_VARIABLE: f"{owner}-{os.getpid()}",
             }
-            return Worker(job, self.number, own, staging).run(tasks, variables, program_pid)
+            try:
+                restore_signals()
+                status = Worker(job, self.number, own, staging).run(
+                    tasks, variables, program_pid
+                )
+                signal.signal(signal.SIGINT, signal.SIG_IGN)
+            except KeyboardInterrupt:  # the program cancels the map, and no task was running
+                return 1
+            return status
 
         common = {*job.dealer.descriptors, job.stack_file, job.terminal} - {None}
         with interrupts_blocked() as restore:
@@ -100,8 +107,8 @@ class Child:
             if not os.read(self.bell.fd, 65536):
                 self.bell.close()
 
-    def has_ended(self, *, waits: bool = False) -> bool:
-        """Return whether the process has ended. Its programs then get SIGTERM."""
+    def reap(self, *, waits: bool = False) -> bool:
+        """Return whether the process has ended; if so, send SIGTERM to its programs."""
         if self.exit is None:
             try:
                 self.exit = children.reap(self.pid, waits=waits)
@@ -114,12 +121,12 @@ class Child:
 
     def signal(self, number: int) -> None:
         """Send it a signal, unless it has ended."""
-        if self.pid and not self.has_ended():
+        if self.pid and not self.reap():
             with contextlib.suppress(ProcessLookupError):
                 send_signal(self.pid, number)
 
-    def end(self, reason: str, now_s: float = 0.0) -> None:
-        """Kill it."""
+    def end(self, reason: str, now_s: float) -> None:
+        """Kill the worker. `DeadlockWatch` calls this if its task is stuck."""
         self.end_reason = reason
         self.signal(SIGKILL)
 
@@ -128,7 +135,7 @@ class Child:
         try:
             if self.pid and self.exit is None:
                 self.signal(SIGKILL)
-                self.has_ended(waits=True)
+                self.reap(waits=True)
         finally:
             for each in self._files:
                 each.close()

@@ -17,7 +17,7 @@ from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.map_call import MapCall
-from parallelz.pitfalls.linter import ROWS_MAX, Linter
+from parallelz.pitfalls.linter import Linter
 from parallelz.pool.inheritance import brings_members
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, for_many_readers
 from parallelz.serialize import payload
@@ -45,14 +45,15 @@ from parallelz.serialize.map_data.rows import Rows, RowSource
 from parallelz.serialize.map_data.shared_values import (
     SharedPickles,
     objects_in,
-    with_placeholders,
 )
 from parallelz.serialize.map_data.sharing import (
     SAMPLE_STEP_MIN,
+    Entangled,
     Sharing,
     has_stand_ins,
     objects_of,
 )
+from parallelz.serialize.module_state.reads import ROWS_MAX
 from parallelz.serialize.mutable_members import overlap
 from parallelz.serialize.payload import PLAIN, Call, Payload
 from parallelz.serialize.reducers.arrays import array_type
@@ -216,18 +217,13 @@ class _RowPlan(Sharing):
             raise NeedsCluster("its items are part of data that its function uses")
         if sample.size.nbytes < SMALL_BYTES_MAX:
             return SharedPickles()
-        shared, records = self._shared(), dict[int, object]()
-        rows = (
-            with_placeholders(self._rows(), shared.placeholders, records)
-            if shared.values
-            else []
-        )
-        is_entangled = bool(rows) and self._is_entangled(shared, rows, records)
-        if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
-            return deeper[0]
-        if self._has_entangled_arrays or (is_entangled and shared.nbytes > VALUE_BYTES_MAX):
-            raise NeedsCluster("its items refer to parts of large data that they share")
-        return SharedPickles() if is_entangled else shared
+        shared, rows, is_entangled = self._shared_arguments()
+        try:
+            return self._safely_shared(shared, rows, is_entangled=is_entangled)[0]
+        except Entangled:
+            raise NeedsCluster(
+                "its items refer to parts of large data that they share"
+            ) from None
 
     def _comparison(self) -> Comparison:
         return Comparison(self._heritage)

@@ -44,6 +44,7 @@ from parallelz.system.processes.forks import (
     open_descriptors,
     private_descriptors,
 )
+from parallelz.system.processes.own_signals import call_in_children
 from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.unsharing import resources
 from parallelz.system.unsharing.connections import SHARED_WARNING
@@ -59,6 +60,15 @@ EXIT_POLL_S = 0.0002  # a process closes its pipes shortly before it has ended
 
 _setting_up = threading.Lock()
 """Keeps the maps of other threads from taking this one's new files for the program's."""
+
+
+def _renew_lock() -> None:
+    """Give a fork a free lock. It may map, too, and has inherited a lock that is held."""
+    global _setting_up
+    _setting_up = threading.Lock()
+
+
+call_in_children(_renew_lock)
 
 
 def run(call: MapCall, worker_count: int, results: MapResults) -> None:
@@ -175,7 +185,6 @@ class _Run:
         self._guard = Guard(job, self._owner, self._since_s)
         self._kills: tuple[OomCounter, int] | None = None  # for lack of memory, so far
         self._update_s = time.monotonic() + PERIOD_S
-        self._warned: set[str] = set()
         self._idle_death: Exception | None = None  # of the last worker that died in no task
 
     def run(self, results: MapResults) -> None:
@@ -187,7 +196,7 @@ class _Run:
                 shown.enter_context(self._display.shown(self._children))
                 self._wait_for_all()
                 results.values = self._collector.values()
-                self._warn()
+                self._collector.warn()
             except BaseException as error:
                 if not results.values:
                     results.stop_early(error, self._stop)
@@ -253,7 +262,7 @@ class _Run:
             child.hear_bell()
         is_due = time.monotonic() >= self._update_s
         for child in [*self._children] if is_due else dict.fromkeys([*ringing, *ending]):
-            has_ended = (is_due or child.bell.closed) and child.has_ended()
+            has_ended = (is_due or child.bell.closed) and child.reap()
             self._collector.read(child)
             if has_ended:
                 self._take_end(child)
@@ -269,14 +278,8 @@ class _Run:
                 self._guard.start()
         self._deadlocks.tick(self._children, time.monotonic())
         self._display.update(self._children)
-        self._warn()
+        self._collector.warn()
         self._update_s = time.monotonic() + PERIOD_S
-
-    def _warn(self) -> None:
-        for topic, text in self._collector.warnings.items():
-            if topic not in self._warned:
-                self._warned.add(topic)
-                warn_user(text, CorrectnessWarning)
 
     def _raise_failure(self) -> None:
         if self._collector.failures and not self._job.call.return_exceptions:
@@ -379,12 +382,11 @@ class _Run:
         descendants.send(programs, signal.SIGTERM)
         give_up_s = time.monotonic() + GRACE_S
         while (
-            not all(child.has_ended() for child in self._children)
-            and time.monotonic() < give_up_s
+            not all(child.reap() for child in self._children) and time.monotonic() < give_up_s
         ):
             time.sleep(10 * EXIT_POLL_S)
         for child in self._children:
             child.signal(SIGKILL)
-            child.has_ended(waits=True)
+            child.reap(waits=True)
         programs += programs_of(pids, self._owner, self._since_s)
         descendants.end(programs, max(give_up_s - time.monotonic(), 0.0))

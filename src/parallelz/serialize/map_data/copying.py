@@ -44,20 +44,18 @@ def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
     return value.copy("A") if mapped is None else mapped
 
 
-def copied(rows: list[Row]) -> list[Row]:
-    """Return one copy of these rows, with the same references between their objects."""
-    return Copier().copy(rows)
-
-
 class Copier:
-    """Does `copied` for the rows of one map, and remembers what it learns of their classes."""
+    """Copies the rows of one map, and remembers what it learns of their classes."""
 
     def __init__(self) -> None:
         self._records = RecordReader()
         self._file, self._buffers = io.BytesIO(), list[pickle.PickleBuffer]()
 
     def copy(self, rows: list[Row]) -> list[Row]:
-        """Return a copy; without pickle, if the arguments hold no further objects."""
+        """Return one copy of these rows, with the same references between their objects.
+
+        Arguments that hold no further objects are copied without pickle, which is faster.
+        """
         copies: dict[int, object] = {}
         for each in chain(*rows):
             if type(each) not in SIMPLE_TYPES and id(each) not in copies:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from parallelz.options.values import size_text
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.map_data.copying import Row
 from parallelz.serialize.map_data.records import RecordReader
@@ -60,11 +61,7 @@ def notice_of(nbytes: int, count: int, *, copies: bool) -> str:
         return ""
     remedy = "pass copy=False, or make it" if copies else "make it"
     return (
-        f"The items of this map share {_size_text(nbytes)} of data in a way that needs a copy"
-        f" for each of them, {_size_text(nbytes * count)} in all. If the tasks only read that"
+        f"The items of this map share {size_text(nbytes)} of data in a way that needs a copy"
+        f" for each of them, {size_text(nbytes * count)} in all. If the tasks only read that"
         f" data, {remedy} a global variable that the items do not hold.\n"
     )
-
-
-def _size_text(nbytes: int) -> str:
-    return f"{nbytes / 1e9:,.1f} GB" if nbytes >= 999e6 else f"{nbytes / 1e6:.3g} MB"

@@ -38,6 +38,10 @@ SAMPLE_COUNT = 4
 SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for all items
 
 
+class Entangled(Exception):
+    """Large shared data cannot travel apart from the rows, which also refer to parts of it."""
+
+
 class Sharing(ABC):
     """The base of the plans for a map's data: that of a client, and that for bare forks.
 
@@ -54,8 +58,6 @@ class Sharing(ABC):
     ) -> None:
         self._columns, self._checking, self._copies = columns, checking, copies
         self._numbers = range(min(map(len, columns), default=0))
-        # In the records of the rows. Forks would copy them whole for each task.
-        self._has_entangled_arrays = False
 
     @abstractmethod
     def _comparison(self) -> Comparison | None:
@@ -99,6 +101,35 @@ class Sharing(ABC):
             survey.code_in(data)
         return survey
 
+    def _shared_arguments(self) -> tuple[SharedPickles, list[Row], bool]:
+        """Return the values of `_shared`, and the rows with placeholders for them, if any.
+
+        The third value says whether these placeholders would separate objects.
+        """
+        shared, records = self._shared(), dict[int, object]()
+        if not shared.values:
+            return shared, [], False
+        rows = with_placeholders(self._rows(), shared.placeholders, records)
+        return shared, rows, bool(rows) and self._is_entangled(shared, rows, records)
+
+    def _safely_shared(
+        self, shared: SharedPickles, rows: list[Row], *, is_entangled: bool
+    ) -> tuple[SharedPickles, list[Row]]:
+        """Return what the rows can share in the end, given the result of `_shared_arguments`.
+
+        Raises
+        ------
+        Entangled
+            If the data that cannot be shared is too large to be copied with each row.
+        """
+        if deeper := self._shared_in_records(shared, is_entangled=is_entangled):
+            return deeper
+        if not is_entangled:
+            return shared, rows
+        if shared.nbytes > VALUE_BYTES_MAX:
+            raise Entangled
+        return SharedPickles(), []
+
     def _shared(self) -> SharedPickles:
         """Pickle the shared arguments, and the shared fields of tuples, lists and dicts."""
         shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
@@ -138,11 +169,17 @@ class Sharing(ABC):
         is_needed = shared.values or (is_entangled and shared.depth)
         if not (is_needed and all(self._add(shared, each, 0) for each in near.values)):
             return None
+        return self._with_deep_placeholders(shared)
+
+    def _with_deep_placeholders(
+        self, shared: SharedPickles
+    ) -> tuple[SharedPickles, list[Row]] | None:
         records: Members = {}
         rows = with_placeholders(self._rows(), shared.placeholders, records, shared.depth)
         if not self._is_entangled(shared, rows, records):
             return shared, rows
-        self._has_entangled_arrays = shared.buffer_bytes > VALUE_BYTES_MAX
+        if shared.buffer_bytes > VALUE_BYTES_MAX:  # forks would copy them whole for each task
+            raise Entangled
         return None
 
     def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:

@@ -59,4 +59,4 @@ def quote_of_rank(prefix: str) -> str:
         except OSError:  # its host does not share this directory
             return f"Its last output is on its host, in {prefix}.*"
     quoted = quote(texts, RANK_LINES_COUNT)
-    return quoted and f"{quoted}\nAll of its output is in {prefix}.*"
+    return quoted and f"{quoted}\nMore of its output is in {prefix}.*"

@@ -274,3 +274,28 @@ def test_a_library_stops_at_a_breakpoint_on_the_terminal(tmp_path):
         shown.press(b"c\n")
         assert shown.wait_end() == 0
         assert "got [7.0]" in shown.text
+
+
+def test_a_process_that_a_task_has_forked_can_map(tmp_path):
+    script = """
+        import multiprocessing
+
+        def inner():
+            print(parallelz.map(abs, [-1, -2], n=2, progress=False))
+
+        def task(_):
+            process = multiprocessing.get_context("fork").Process(target=inner)
+            process.start()
+            process.join()
+            return process.exitcode
+
+        assert parallelz.map(task, [1], n=1, progress=False) == [0]
+    """
+    assert "[1, 2]" in run(tmp_path, script).stdout
+
+
+def test_workers_that_are_cancelled_between_tasks_print_nothing(capfd):
+    for _ in range(15):
+        with pytest.raises(ZeroDivisionError):
+            parallelz.map(lambda k: k / 0, range(8), n=4, progress=False)
+    assert capfd.readouterr().err == ""
