@@ -72,9 +72,9 @@ STEP_MAX = 64
 
 STEP_S = 0.064
 STEP_BYTES = 1024 * 1024
-"""The limits for tasks that are submitted together: the total size of their results.
+"""The limits on the running time and the results of tasks that are submitted together.
 
-`STEP_S` is the limit for their total running time.
+Their running times add up to at most `STEP_S`, and their results to at most `STEP_BYTES`.
 """
 
 MaxOutstanding = SupportsIndex | Literal["auto"]

@@ -64,7 +64,11 @@ def passed(
     function: Any,  # noqa: ANN401 - any callable
     sequences: Sequence[Any],
 ) -> tuple[Any, tuple[Any, ...]]:
-    """Return the function and the sequences to submit for a map."""
+    """Choose how a map's data reaches its tasks; return the function and sequences to submit.
+
+    The new sequences may hold indices instead of the items, or placeholders for the values that
+    many items share. The function then brings what workers need to rebuild the arguments.
+    """
     columns = sequences if are_in_memory(sequences) and known_count(sequences) else ()
     with collection_paused(), of_map.sharing_files():
         plan = _Plan(of_map, function, columns)
@@ -113,12 +117,17 @@ def watching_copies(
 
 
 class _Plan(Sharing):
-    """The way for one map. Without `columns`, only its function is concerned.
+    """Chooses how the items of one map are sent.
+
+    They can go as they are, with placeholders for shared values, as indices into sequences that
+    forks have inherited, or all together with the function. If `columns` is empty, as for a
+    generator, the items go as they are, and only the function is prepared.
 
     Attributes
     ----------
     sends_rows
-        Whether each call has its row, and reading one waits for no task. Known after `passed`.
+        Whether the items are pickled into the calls, and were checked to contain no results of
+        tasks, so that they can be inspected without waiting. `passed` sets it.
     """
 
     def __init__(
@@ -264,7 +273,11 @@ class _Plan(Sharing):
         return self._definitions.comparison()
 
     def _share_deeper_parts(self, shared: SharedPickles) -> bool:
-        """Return whether rows share so much, as in attributes, that engines should get all."""
+        """Return whether the items share so much data that each engine should get them all.
+
+        The data in question lies deeper than the values in `shared`, as in attributes. The
+        estimate compares the first item with the last.
+        """
         if len(self._numbers) < COUNT_MIN:
             return False
         ends = [tuple(each[k] for each in self._columns) for k in (0, self._numbers[-1])]
@@ -275,7 +288,11 @@ class _Plan(Sharing):
         return common_bytes > max(extra_bytes, SMALL_BYTES_MAX)
 
     def _forks_should_copy(self, shared: SharedPickles, rows: Iterable[Row]) -> bool:
-        """Return whether forks should copy their rows, which is slower for small ones."""
+        """Return whether forks should copy their inherited items, instead of being sent them.
+
+        That is faster only for large items, and right only if they share nothing with the
+        function.
+        """
         copied_generators.clear()
         sample = with_placeholders(self._sample, shared.placeholders, {}, shared.depth)
         rest = self._read(sample)

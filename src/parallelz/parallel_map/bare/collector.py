@@ -30,14 +30,15 @@ if TYPE_CHECKING:
 
 
 class Collector:
-    """The outcomes of the tasks of one map.
+    """Gathers the results and errors of one map's tasks, in the program.
 
     Attributes
     ----------
     failures
-        By task, in the order of their arrival.
+        The failure of each task that has failed, by its number, in the order of arrival.
     failed_count
-        Also counts the failed items of chunks that return exceptions.
+        The number of failed tasks, plus the items that have failed inside a chunk of a map with
+        ``return_exceptions=True``.
     """
 
     def __init__(self, job: Job) -> None:
@@ -67,7 +68,11 @@ class Collector:
         self._make_writable(read_only, keeps_last=False)
 
     def _make_writable(self, tasks: list[int], *, keeps_last: bool) -> None:
-        """Copy read-only arrays, but not before the reader has freed their part of the file."""
+        """Replace the read-only arrays in these tasks' results with copies, and empty `tasks`.
+
+        With `keeps_last`, the last task stays in the list. The reader has not yet freed its
+        part of the file, so a copy now would raise the peak of memory.
+        """
         while len(tasks) > keeps_last:
             task = tasks.pop(0)
             self._values[task] = with_writable_arrays(self._values[task])
@@ -153,7 +158,7 @@ class Collector:
         return bool(self._is_stored[task]) or self._job.board.states[task] >= FIRST_NUMBER
 
     def take_numbers(self) -> None:
-        """Take the results that are on the board now."""
+        """Collect the results that workers have stored on the board as plain numbers."""
         states = bytes(self._job.board.states)
         self._job.board.copy_numbers(states, self._values)
         are_numbers = int.from_bytes(states.translate(bytes(FIRST_NUMBER).ljust(256, b"\1")))
@@ -182,10 +187,11 @@ class Collector:
         return self._values if self._job.chunksize == 1 else [*chain(*self._values)]
 
     def finished(self, states: bytes) -> dict[int, object]:
-        """Return the results by the numbers of their items, without exceptions.
+        """Return the successful results of a map that stops early, by the indices of items.
 
-        Only tasks count that had ended when the board had these states. A task that was
-        interrupted later may have caught that, and returned nonsense.
+        `states` is a copy of `Board.states` from before the workers were interrupted. Only
+        tasks that had ended by then count, because a task may catch the interrupt and return
+        nonsense.
         """
         found: dict[int, object] = {}
         for task in filter(self._is_stored.__getitem__, compress(range(self._count), states)):

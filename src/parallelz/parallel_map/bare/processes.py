@@ -1,4 +1,4 @@
-"""The processes of a map on bare forks, as their program sees them."""
+"""Starts, watches and kills the processes of a map on bare forks, in the program."""
 
 from __future__ import annotations
 
@@ -30,16 +30,19 @@ from parallelz.system.processes.process_groups import signal_group
 from parallelz.system.processes.process_signals import SIGKILL, send_signal
 
 GRACE_S = 2.0
-"""From the interrupt of a task, or the kill of its program, to the kill of its worker."""
+"""How long a worker may clean up before it is killed.
+
+The time begins when its task is interrupted, or when the program is killed.
+"""
 
 
 class Child:
-    """One worker, from before its fork until the program has read all that it has left.
+    """The program's handle for one forked worker, and for the files that the worker writes.
 
     Attributes
     ----------
     exit
-        How it has ended; None while it runs.
+        How the process has exited; None while it runs.
     end_reason
         Why the program has killed it; "" if it has not.
     """
@@ -102,13 +105,20 @@ class Child:
         return time.monotonic() - float(self.row[STARTED_S])
 
     def hear_bell(self) -> None:
-        """Empty its pipe; close that if the worker has, which is then about to end."""
+        """Drain the pipe through which the worker wakes the program.
+
+        If the worker has closed its end, it is about to exit, and this end is closed, too.
+        """
         with contextlib.suppress(BlockingIOError):
             if not os.read(self.bell.fd, 65536):
                 self.bell.close()
 
     def reap(self, *, waits: bool = False) -> bool:
-        """Return whether the process has ended; if so, send SIGTERM to its programs."""
+        """Return whether the worker has exited; with `waits`, block until it has.
+
+        When this first notices the exit, it sends SIGTERM to the worker's process group, to end
+        the subprocesses that tasks have left running.
+        """
         if self.exit is None:
             try:
                 self.exit = children.reap(self.pid, waits=waits)
@@ -142,12 +152,16 @@ class Child:
 
 
 def programs_of(pids: Iterable[int], owner: str, since_s: float) -> list[Process]:
-    """Return the processes that workers have started, also if those have ended.
+    """Return the subprocesses that workers have started, even if these workers have exited.
 
     Parameters
     ----------
+    pids
+        The process ids of the workers.
     owner, since_s
-        To find daemons; see `ProcessTree.family`. "": only those below the workers.
+        The map's mark in the environment of its workers, and the time when the map began. They
+        identify daemons that have left their parent; see `ProcessTree.family`. With an `owner`
+        of "", such daemons are not searched for.
     """
     tree = ProcessTree()
     return tree.below(
@@ -156,11 +170,12 @@ def programs_of(pids: Iterable[int], owner: str, since_s: float) -> list[Process
 
 
 class Guard:
-    """A fork that acts while the program cannot: when that is stopped, and when it is killed.
+    """A helper process that looks after the workers if the program is suspended or killed.
 
-    The workers are in sessions of their own, so that Ctrl-C spares their programs, and so the
-    terminal's Ctrl-Z misses them, too. After a kill, the kernel sends SIGTERM to each worker's
-    group. The guard ends the processes that have left their group, or ignore that signal.
+    Each worker has a session of its own, so that Ctrl-C does not hit the subprocesses of its
+    tasks. But then Ctrl-Z misses the workers, too, so the guard pauses them while the program
+    is suspended. If the program is killed, the kernel sends SIGTERM to each worker's process
+    group. The guard ends the processes that have left their group, or that ignore this signal.
     """
 
     def __init__(self, job: Job, owner: str, since_s: float) -> None:

@@ -64,25 +64,31 @@ from parallelz.system.memory.gc_pause import collection_paused
 
 
 class NeedsCluster(Exception):
-    """The data of a map needs what only a client does. The text says why."""
+    """Raised if bare forks cannot handle a map's function or items; the text says why.
+
+    The caller then runs the map on a cluster.
+    """
 
 
 class TaskData:
-    """The function and the items of one map. Create it just before the fork.
+    """Plans how the forked workers get the function and the items of one map.
+
+    Create it just before the fork.
 
     Attributes
     ----------
     heritage
-        Lets results refer to the classes and functions of the program.
+        The record of the objects that the forks inherit. With it, a result can refer to the
+        program's classes and functions instead of bringing copies of them.
     rows
-        Copies the items of a task. None: tasks get the inherited ones.
+        Makes a copy of a task's arguments. None: tasks get the inherited items themselves.
     classes
-        The pickled classes that `rows` needs, for `class_cache.bring`.
+        The digests and pickles of the classes that `rows` needs, for `class_cache.bring`.
 
     Raises
     ------
     NeedsCluster
-        If copies in the workers would not be like those of engines.
+        If a task would see other data than on an engine, or if something cannot be pickled.
     """
 
     def __init__(self, call: MapCall) -> None:
@@ -160,7 +166,10 @@ class TaskData:
         return definition
 
     def check(self, *, is_seeded: bool) -> None:
-        """Give the warnings that a client would give. The workers may be running."""
+        """Give the warnings about the function and items that a map on a cluster would give.
+
+        This may be called after the fork, so that the workers need not wait for it.
+        """
         function, columns, linter = self._function, self.columns, self._linter
         linter.check_indirect_reads(function, columns, is_seeded=is_seeded, are_forks=True)
         linter.check_map(function, columns, is_seeded=is_seeded, are_forks=True)
@@ -182,7 +191,10 @@ class TaskData:
     # -- in a worker -----------------------------------------------------------------------
 
     def defined_function(self) -> DefinedFunction | None:
-        """Return what makes a function for each task; None: tasks call the inherited one."""
+        """Return an object that unpickles a fresh copy of the function for each task.
+
+        Return None if the tasks call the inherited function itself.
+        """
         if self._definition is None:
             return None
         table = FunctionTable(self.heritage.names)
@@ -254,7 +266,10 @@ def _carries_data(function: object) -> bool:
 
 
 def _unnamed_part(frames: Payload) -> Definition:
-    """Return a part without reading it; forks serve one map, and never compare digests."""
+    """Return a large value of a pickled function under a random digest.
+
+    Hashing it would take time for nothing, because forks serve only one map.
+    """
     return Definition(Digest(os.urandom(16)), FRAMES, frames)
 
 

@@ -59,7 +59,10 @@ logger = logging.getLogger(__name__)
 EXIT_POLL_S = 0.0002  # a process closes its pipes shortly before it has ended
 
 _setting_up = threading.Lock()
-"""Keeps the maps of other threads from taking this one's new files for the program's."""
+"""Held while a map opens its own files, or lists those of the program.
+
+Otherwise a map in another thread could mistake these new files for the user's.
+"""
 
 
 def _renew_lock() -> None:
@@ -151,11 +154,12 @@ def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, s
 
 
 def _objects_of_resources(descriptors: set[int], heritage: Heritage) -> list[object]:
-    """Return the program's files, queues, pools and the like.
+    """Return the program's files, queues, pools and other objects that a fork would share.
 
-    A search of all objects takes longer than the rest of a short map. Without an open file or a
-    second thread, it could only find queues and databases in memory, which get a warning if
-    tasks fill them. For those, the program's variables are enough.
+    Searching all objects with `gc` takes longer than the rest of a short map. So if the program
+    has no open file and no second thread, only the objects in `heritage` are searched. All that
+    could be missed then are queues and databases in memory, which matter only for a warning if
+    tasks fill them.
     """
     if not any(map(may_have_owner, descriptors)) and threading.active_count() == 1:
         objects = heritage.objects()

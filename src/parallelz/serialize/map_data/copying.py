@@ -1,4 +1,8 @@
-"""Copies rows within a worker, so that they are as if the program had sent them."""
+"""Copies the arguments of tasks inside a worker, with the same result as pickling them.
+
+A forked worker has inherited the items of its map. Each task still gets a copy, so that
+changing it does not affect other tasks. A *row* is the tuple of arguments for one item.
+"""
 
 from __future__ import annotations
 
@@ -100,7 +104,11 @@ class Copier:
 
 
 class _WithinProcess(DataPickler):
-    """Also leaves out plain values, all classes, and what tasks share with the program."""
+    """A pickler for a copy in the same process, which passes some objects around the pickle.
+
+    Arrays and tables are copied by their own libraries. Classes, and objects that tasks share
+    with the program, such as arrays in shared memory, are not copied at all.
+    """
 
     def reducer_override(self, obj: object) -> object:
         if type(obj) in self._ordinary:

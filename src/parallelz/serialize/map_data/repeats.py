@@ -24,10 +24,11 @@ def sample_count(count: int) -> int:
 
 
 def repeated_bytes(rows: Sequence[Row]) -> int:
-    """Return how many bytes a row repeats of earlier ones; 0 unless that is most of the row.
+    """Estimate how many bytes of the same data are pickled again with each row of a map.
 
-    Arguments and the values in their records do not count, because clients send large ones
-    separately.
+    For example, each item may be a node that refers to one large graph. Return 0 unless the
+    repeated data is most of a row. A value that several rows have as an argument, or in a field
+    of one, does not count, because the client sends a large one only once.
     """
     arguments = [*map(_values_in, rows)]
     counts = Counter(key for each in arguments for key in each)

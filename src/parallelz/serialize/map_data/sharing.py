@@ -1,4 +1,9 @@
-"""Decides which objects the rows of a map can share without being cut off from others."""
+"""Decides which objects in the items of a map can be pickled once for all of them.
+
+That must not change which objects are identical. If an item is ``(graph, graph.nodes[3])``, a
+separate pickle of the graph would give the task a node that is not in its graph. Such a value
+is called *entangled*. The *members* of a value are the mutable objects inside it.
+"""
 
 from __future__ import annotations
 
@@ -43,14 +48,17 @@ class Entangled(Exception):
 
 
 class Sharing(ABC):
-    """The base of the plans for a map's data: that of a client, and that for bare forks.
+    """The base class that finds the shared values of a map, for a client or for bare forks.
 
     Parameters
     ----------
+    columns
+        The input sequences of the map.
     checking
-        Calls a function that pickles, with its arguments; see `Linter.checking`.
+        Called as ``checking(function, *args)`` to run a function that pickles, so that the
+        linter sees what is pickled; see `Linter.checking`.
     copies
-        As in `MapMode`.
+        Whether each task gets its own copy of the data; see `MapMode`.
     """
 
     def __init__(
@@ -65,12 +73,12 @@ class Sharing(ABC):
 
     @abstractmethod
     def _overlaps_function(self, rows: Iterable[Row]) -> bool:
-        """Return whether rows have members of the data that the function refers to."""
+        """Return whether the rows contain a mutable object that the function refers to, too."""
 
     @property
     @abstractmethod
     def _function_ids(self) -> Set[int]:
-        """At least the ids of those members of the function."""
+        """The ids of the mutable objects that the function refers to, and possibly more."""
 
     @property
     @abstractmethod
@@ -146,10 +154,15 @@ class Sharing(ABC):
     def _shared_in_records(
         self, near: SharedPickles, *, is_entangled: bool
     ) -> tuple[SharedPickles, list[Row]] | None:
-        """Return these and deeper values, as in attributes, and the rows that refer to them.
+        """Look for shared values that lie deeper in the items, such as ``item.model.grid``.
 
-        Return None if there are no deeper ones, or if sharing them would separate objects. The
-        `near` ones may be entangled only because they also lie deeper.
+        `near` has the values that `_shared` has found, and `is_entangled` says whether a task
+        also reaches them in another way. That way may be just such a deeper reference, which a
+        placeholder can replace, too.
+
+        Return the near and the deeper values together, and the rows with their placeholders.
+        Return None if that gains nothing, or if it would turn one object into two. In that
+        second case, raise `Entangled` instead if the values have large arrays.
         """
         rest = self._read(with_placeholders(self._sample, near.placeholders, {}))
         if rest.size.nbytes < SMALL_BYTES_MAX:
@@ -194,9 +207,11 @@ class Sharing(ABC):
         return True
 
     def _is_entangled(self, shared: SharedPickles, rows: list[Row], records: Members) -> bool:
-        """Return whether a task would reach a part of a shared value in a second way.
+        """Return whether pickling the shared values separately would turn one object into two.
 
-        The same goes for the `records` that have got placeholders.
+        That happens if a task also reaches a part of a shared value through the rest of its
+        row, another shared value, or the function. It also happens if a task reaches the
+        original of one of the `records`, which were rebuilt to hold placeholders.
         """
         members: Members = {}
         for each in shared.members:
@@ -214,7 +229,10 @@ class Sharing(ABC):
 
 
 def has_stand_ins(columns: Sequence[Any]) -> bool:
-    """Return whether items only get their values in a call, as the results of tasks do."""
+    """Return whether the items contain objects of parallelz, such as an `AsyncResult`.
+
+    Such an object stands for a value that is filled in only when the task is called.
+    """
     arguments = objects_in(columns)
     kinds = {*map(type, arguments)}
     if not kinds <= SIMPLE_TYPES:

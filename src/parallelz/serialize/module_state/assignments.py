@@ -35,7 +35,7 @@ class Code:
 
     @cached_property
     def by_word(self) -> dict[str, list[FunctionType]]:
-        """The functions by the names and strings in them."""
+        """For each name or string constant in the code, the functions that contain it."""
         by_word = defaultdict(list)
         for function in self.functions:
             facts = facts_of(function.__code__)
@@ -54,7 +54,11 @@ class Code:
         return dict(by_value)
 
     def users_of(self, change: Change) -> list[FunctionType]:
-        """Return the functions that name a changed place, or the object that has it."""
+        """Return the functions that mention the changed variable or attribute by name.
+
+        For a change inside an object or container, functions that hold that object in a global,
+        a closure or a default argument count, too.
+        """
         holder = change.node.value
         naming = self.by_word.get(change.names[-1], [])
         if issubclass(type(holder), ModuleType | type):
@@ -73,7 +77,11 @@ class Code:
         return change.names[0] in self.by_word  # as in ``solve(**vars(config.options))``
 
     def writers_of(self, change: Change) -> list[FunctionType]:
-        """Return the functions that assign a place, or fill the container that has it."""
+        """Return the functions whose code could have made this change.
+
+        Such a function assigns the variable, as in ``global MODEL; MODEL = load()``, or adds to
+        the container, as in ``memo[x] = y``.
+        """
         users = self.users_of(change)
         writers = [user for user in users if _writes(user, change)]
         writers = [writer for writer in writers if not self._is_unused_setter(writer, change)]
@@ -111,7 +119,11 @@ class Code:
         return True
 
     def may_set(self, change: Change) -> bool:
-        """Return whether a function may set a place, also by a name or key that it computes."""
+        """Return whether any function could make a change, by a wider test than `writers_of`.
+
+        Assignments by a computed name or key count, too, such as ``setattr(config, name,
+        value)`` and ``options.update(values)``.
+        """
         if self.writers_of(change):
             return True
         if change.place[0] not in (ATTRIBUTE, FIELD):  # as in ``options.update(values)``
@@ -120,9 +132,11 @@ class Code:
         return any(_has_holder(setter, change) for setter in setters)
 
     def set_up_flag_of(self, obj: object) -> str:
-        """Return a true attribute of an object that one of its methods both tests and sets.
+        """Return the name of an attribute that marks an object as set up already, or "".
 
-        After ``lab.library = Library()``, a copy with ``is_ready`` would never call `start`.
+        That is an attribute whose value is True, and that a method both reads and assigns, as
+        in ``if not self.is_ready: start(); self.is_ready = True``. Such an object must not be
+        sent, because its copy on a worker would never call `start`.
         """
         for name, value in named_parts_of(obj).items():
             if value is not True:
@@ -142,7 +156,7 @@ def reads_variable(function: FunctionType, change: Change) -> bool:
 
 
 def _writes(function: FunctionType, change: Change) -> bool:
-    """Return whether a function assigns a place, or fills the container that has it."""
+    """Return whether a function assigns the changed variable, or fills the container."""
     kind, key = change.place
     facts = facts_of(function.__code__)
     if type(change.node.value) is CellType:  # ``nonlocal done`` in a decorator

@@ -42,7 +42,11 @@ _STATELESS = frozenset(
 
 
 class Withheld(NamedTuple):
-    """Why a change stays in the program, and whether the user must be told."""
+    """The reason why a change is not sent to workers.
+
+    `is_doubtful` says that the user may have wanted the change there, and so gets a warning if
+    the map reads it.
+    """
 
     reason: str
     is_doubtful: bool = False
@@ -74,9 +78,12 @@ class _Decision:
         self._add_lists_of_set_ups()
 
     def _hidden_writers_of(self, change: Change) -> list[FunctionType]:
-        """Return set-ups that tasks may find by a computed name, if they set only this flag.
+        """Return the set-ups of a flag that the tasks may call without naming them.
 
-        One that loads data, too, is skipped without harm, because that data is sent.
+        A task may call ``getattr(lab, name)()``, so its code does not show which function tests
+        and sets a flag such as ``_ready``. If that function sets only the flag, it is returned,
+        and the flag is withheld. If it also loads data, nothing is returned: the flag and the
+        data are both sent, so workers can skip it.
         """
         if change.value is not True or self._tasks.users_of(change):
             return []
@@ -86,7 +93,11 @@ class _Decision:
         return [] if any(map(guarded.writers_of, others)) else guarded.functions
 
     def _add_lists_of_set_ups(self) -> None:
-        """Count ``fill(steps)`` as a write, because a second set-up would append again."""
+        """Treat a changed list as written by each function that sets a flag and uses the list.
+
+        A set-up may fill the list through a helper, as in ``fill(steps)``. If the list were
+        sent, the set-up on a worker would append the same items a second time.
+        """
         with_flags = Code(
             writer
             for change, writers in self._writers.items()
@@ -102,7 +113,7 @@ class _Decision:
                 self._writers.setdefault(change, users)
 
     def withheld(self) -> dict[Change, Withheld]:
-        """Apply the rule."""
+        """Return the changes that stay in the program, by the three rules of this module."""
         chosen = {change for change in self._writers if self._is_chosen(change)}
         sent = chosen | {change for change in self._writers if self._is_setting(change)}
         at_risk: set[Change] = set()
@@ -143,7 +154,10 @@ class _Decision:
         return False
 
     def _is_respected(self, change: Change, set_up: FunctionType) -> bool:
-        """Return whether a set-up gives a mere default: ``if PATH is None: PATH = "."``."""
+        """Return whether a set-up keeps the program's value, because it only gives a default.
+
+        An example is ``if PATH is None: PATH = "."``.
+        """
         is_tested = set_up in self._writers[change] and reads_variable(set_up, change)
         return is_tested and type(change.value) in ATOMS
 
@@ -160,7 +174,10 @@ class _Decision:
         return not any(_is_guard(change, writer) for writer in self._writers[change])
 
     def _may_be_chosen(self, change: Change) -> bool:
-        """Return whether a withheld change may be more than the trace of a call."""
+        """Return whether the user may have made a withheld change on purpose, and must be told.
+
+        Otherwise it is only a side effect of a call in the program, such as an entry in a memo.
+        """
         if self._program.assigns(change):
             return True
         if not _is_variable(change):
@@ -189,7 +206,11 @@ class _Decision:
         }
 
     def _only_builds_values(self, writers: list[FunctionType]) -> bool:
-        """Return whether functions use no library in which they could set something up."""
+        """Return whether these functions, and all they call, use only `_STATELESS` libraries.
+
+        Their whole effect is then in the values that they assign. So a worker that gets these
+        values need not run them.
+        """
         for writer in writers:
             if writer not in self._is_stateless:
                 libraries = {k for each in _reached_from(writer) for k in _libraries_of(each)}
@@ -198,7 +219,11 @@ class _Decision:
 
 
 def _is_guard(change: Change, writer: FunctionType) -> bool:
-    """Return whether a change may keep a function from running, or from doing its work."""
+    """Return whether the changed variable may decide if `writer` does its work.
+
+    Examples are ``_ready`` in ``if not _ready: ...``, and ``MODEL`` in ``if MODEL is None:
+    ...``.
+    """
     return _is_flag(change, writer) or reads_variable(writer, change)
 
 
