@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import FunctionType
 from typing import NamedTuple
 
@@ -37,6 +37,14 @@ REUSED_BYTES_MAX = 64 * 2**20  # of a pickle that is kept for the next map
 
 Ranks = dict[Change, Rank]
 """Changes to send, each with the `Rank` that tells an engine whether to apply it."""
+
+
+def grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
+    """Split changes by a key, such as their module, and keep their order."""
+    groups: dict[str, Ranks] = {}
+    for change, rank in ranks.items():
+        groups.setdefault(key_of(change), {})[change] = rank
+    return groups
 
 
 class Dump(NamedTuple):
@@ -92,9 +100,7 @@ class Packer:
 
     def errors_among(self, ranks: Ranks) -> dict[Change, str]:
         """Return the changes that cannot be sent, and why."""
-        by_label: dict[str, Ranks] = {}
-        for change, rank in ranks.items():
-            by_label.setdefault(change.label, {})[change] = rank
+        by_label = grouped(ranks, lambda change: change.label)
         errors = {}
         for labelled in filter(self._error_of, by_label.values()):
             for change, rank in labelled.items():

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import chain
@@ -28,7 +27,7 @@ from parallelz.serialize.map_data.records import fields_of
 from parallelz.serialize.map_data.shared_values import objects_in
 from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.module_state.expected import expected_digests
-from parallelz.serialize.module_state.packing import Packer, Ranks
+from parallelz.serialize.module_state.packing import Packer, Ranks, grouped
 from parallelz.serialize.module_state.patch import INCOMPLETE, Patch, Rank, State
 from parallelz.serialize.module_state.program_code import ProgramCode
 from parallelz.serialize.module_state.reached import Reached
@@ -269,7 +268,7 @@ class ModuleChanges:
     def _add_edits(self, sent: Ranks) -> State:
         """Add the edits for one state of the program to the patch."""
         state: State = {}
-        for module, ranks in _grouped(sent, lambda change: change.module).items():
+        for module, ranks in grouped(sent, lambda change: change.module).items():
             digest, pickled = self._packer.dump(ranks)
             state[module] = digest
             if digest in self._patch.edits:
@@ -288,7 +287,7 @@ class ModuleChanges:
         When a digest differs from an earlier map's, engines empty the memos that tasks have
         filled.
         """
-        for label, ranks in _grouped(sent, lambda change: change.label).items():
+        for label, ranks in grouped(sent, lambda change: change.label).items():
             if any(self._may_matter(change) for change in ranks if not change.is_by_import):
                 self._patch.versions[label] = self._packer.dump(ranks).digest
 
@@ -332,13 +331,6 @@ class ModuleChanges:
         """Yield warnings of the missing changes that the items of a lazy map lead to."""
         if new := self._of_new_kinds([each for _, args, _ in calls for each in args]):
             yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
-
-
-def _grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
-    groups: dict[str, Ranks] = defaultdict(dict)
-    for change, rank in ranks.items():
-        groups[key_of(change)][change] = rank
-    return groups
 
 
 def _is_order_of_keys(change: Change) -> bool:

@@ -16,7 +16,7 @@ from parallelz.options.map_mode import MapMode
 from parallelz.pitfalls.linter import Linter
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.module_state.assignments import reads_variable
-from parallelz.serialize.module_state.packing import Ranks
+from parallelz.serialize.module_state.packing import Ranks, grouped
 from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.module_state.withholding import Withheld
 from parallelz.settings import PAYLOAD_BYTES_MAX
@@ -128,9 +128,7 @@ class ViewChanges(ModuleChanges):
     def _unsendable_among(self, ranks: Ranks) -> dict[Change, Withheld]:
         if not self._is_quick:
             return super()._unsendable_among(ranks)
-        by_label: dict[str, Ranks] = {}
-        for change, rank in ranks.items():
-            by_label.setdefault(change.label, {})[change] = rank
+        by_label = grouped(ranks, lambda change: change.label)
         large = {label for label, some in by_label.items() if _is_still_too_large(label, some)}
         others = {change: rank for change, rank in ranks.items() if change.label not in large}
         unsendable = super()._unsendable_among(others)
