@@ -295,3 +295,14 @@ def test_a_cluster_that_may_get_other_hosts_gets_a_copy(rc, cluster_profile_dir,
     with parallelz.Client(profile_dir=cluster_profile_dir) as other, parallelz.using(other):
         inode = only_inode(quiet_map(functools.partial(new_probe(), mapped), NUMBERS))
     assert inode != os.stat(mapped.filename).st_ino
+
+
+@pytest.mark.usefixtures("block")
+def test_a_new_array_is_not_taken_for_one_that_had_its_content_before_a_change():
+    def first(table, _):
+        return table[0]
+
+    changed = np.zeros(LENGTH)
+    assert quiet_map(functools.partial(first, changed), range(2)) == [0, 0]
+    changed[0] = 3
+    assert quiet_map(functools.partial(first, np.zeros(LENGTH)), range(2)) == [0, 0]

@@ -13,7 +13,6 @@ from typing import Any
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import prevent_seeding_on_import
 from parallelz.engine.runtime.namespace import current_shell
-from parallelz.engine.runtime.output import track_figures
 from parallelz.system.memory import shared_blocks
 from parallelz.system.python import internals
 from parallelz.system.python.after_import import call_after_import
@@ -30,6 +29,9 @@ def watch_imports() -> None:
                 "multiprocessing.shared_memory", untrack_attached_blocks, now=True
             )
         return
+    # Not at the top: that module takes hold of `sys.stdout`, and programs import this one.
+    from parallelz.engine.runtime.output import track_figures
+
     call_after_import("IPython", current_shell, now=True)
     call_after_import("matplotlib", _draw_inline, now=True)
     call_after_import("matplotlib.figure", track_figures, now=True)

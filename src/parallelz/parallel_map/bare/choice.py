@@ -20,7 +20,7 @@ from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.files.descriptors import open_files_max
 from parallelz.system.processes.fork_links import has_file_size_limit
-from parallelz.system.processes.forks import FORKS_SAFELY
+from parallelz.system.processes.forks import FORKS_SAFELY, open_descriptors
 
 SWITCH_VARIABLE = "_PARALLELZ_NO_BARE_FORKS"
 """Private: tests set this, to run the same maps and scripts on a forked cluster."""
@@ -54,16 +54,25 @@ def why_not_bare(destination: Destination) -> str:
         return "its workers are not forks"
     if os.environ.get(SWITCH_VARIABLE):
         return "bare forks are switched off"
-    if has_file_size_limit():
-        return "the size of files is limited"
-    if FILES_PER_WORKER * destination.options["n"] + OTHER_FILES_COUNT > open_files_max():
-        return "the program may not open enough files"
+    if reason := _lack_of_files(destination.options["n"]):
+        return reason
     # Tasks return tables of polars, and one crashes. Unpickling has started polars' threads by
     # then, so the program could no longer fork a new worker. A supervisor can.
     if call.return_exceptions and (found := sys.modules.keys() & _THREADED_LIBRARIES):
         return f"{min(found)} may start threads before a crashed worker is replaced"
     if words := _CLUSTER_WORDS.intersection(_words_in(call.f)):
         return f"its code names {min(words)}"
+    return ""
+
+
+def _lack_of_files(worker_count: int) -> str:
+    """Return why the program cannot have the files that bare forks write to; "" if it can."""
+    if not open_descriptors() >= {0, 1, 2}:  # the files of the workers would get these numbers
+        return "a standard stream is closed"
+    if has_file_size_limit():
+        return "the size of files is limited"
+    if FILES_PER_WORKER * worker_count + OTHER_FILES_COUNT > open_files_max():
+        return "the program may not open enough files"
     return ""
 
 

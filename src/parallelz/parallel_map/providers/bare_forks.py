@@ -22,7 +22,7 @@ from parallelz.parallel_map.bare.collector import Collector
 from parallelz.parallel_map.bare.dealer import Dealer
 from parallelz.parallel_map.bare.display import PERIOD_S, Display
 from parallelz.parallel_map.bare.processes import GRACE_S, Child, Guard, programs_of
-from parallelz.parallel_map.bare.task_data import TaskData
+from parallelz.parallel_map.bare.task_data import NeedsCluster, TaskData
 from parallelz.parallel_map.bare.worker import Job
 from parallelz.parallel_map.finished import MapResults
 from parallelz.parallel_map.map_call import MapCall
@@ -49,6 +49,7 @@ from parallelz.system.processes.process_signals import SIGKILL
 from parallelz.system.unsharing import resources
 from parallelz.system.unsharing.connections import SHARED_WARNING
 from parallelz.system.unsharing.descriptors import may_have_owner
+from parallelz.system.unsharing.file_locks import locked_among
 from parallelz.transport import task_cluster
 from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
 
@@ -111,9 +112,10 @@ def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, s
         descriptors = open_descriptors() - private_descriptors()
     data = TaskData(call)
     stack.callback(data.heritage.close)
-    opened = resources.ProgramResources(
-        _objects_of_resources(descriptors, data.heritage), descriptors
-    )
+    opened = _resources_of(descriptors, data.heritage)
+    if locked_among(opened.files.descriptors.values()):
+        # Tasks take turns through a lock that their common parent must put in place of `flock`.
+        raise NeedsCluster("the program has locked a file")
     if keep_connections_if_safe(opened, [call.f, *call.sequences], call.context, worker_count):
         warn_user(SHARED_WARNING, CorrectnessWarning)
     check_open_files(call.f, opened)
@@ -153,21 +155,20 @@ def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, s
     return job, kept
 
 
-def _objects_of_resources(descriptors: set[int], heritage: Heritage) -> list[object]:
-    """Return the program's files, queues, pools and other objects that a fork would share.
+def _resources_of(descriptors: set[int], heritage: Heritage) -> resources.ProgramResources:
+    """Return the program's files, queues, pools and the like.
 
-    Searching all objects with `gc` takes longer than the rest of a short map. So if the program
-    has no open file and no second thread, only the objects in `heritage` are searched. All that
-    could be missed then are queues and databases in memory, which matter only for a warning if
-    tasks fill them.
+    A search of all objects takes longer than the rest of a short map. If the program has
+    neither an open file nor a second thread, it could only find queues and databases in memory,
+    which get a warning if tasks fill them. So only the program's variables are searched then.
     """
-    if not any(map(may_have_owner, descriptors)) and threading.active_count() == 1:
-        objects = heritage.objects()
-    else:
+    searches_all = any(map(may_have_owner, descriptors)) or threading.active_count() > 1
+    if searches_all:
         gc.unfreeze()  # or the search would miss files; the forks freeze everything again
-        objects = gc.get_objects()
+    objects = gc.get_objects() if searches_all else heritage.objects()
     kinds = resources.kinds()
-    return of_classes(objects, lambda kind: not kinds.isdisjoint(kind.__mro__))
+    found = of_classes(objects, lambda kind: not kinds.isdisjoint(kind.__mro__))
+    return resources.ProgramResources(found, descriptors, are_all=searches_all)
 
 
 def _is_user_here() -> bool:

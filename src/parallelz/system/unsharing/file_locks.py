@@ -27,7 +27,7 @@ def share_locks(
     `substitute` is called with the old function and the new one.
     """
     after_task: list[Callable[[], object]] = []
-    locked = {each.fd: each for each in files if each.is_regular and _is_locked(each.fd)}
+    locked = locked_among(files)
     if sys.platform == "linux" and locked:
         import fcntl
         import tempfile
@@ -50,6 +50,11 @@ def share_locks(
         substitute(original, flock)
         after_task.append(partial(fcntl.lockf, stand_in, fcntl.LOCK_UN))
     return after_task
+
+
+def locked_among(files: Iterable[OpenDescriptor]) -> dict[int, OpenDescriptor]:
+    """Return the files that the program has locked with `flock`, by their descriptors."""
+    return {each.fd: each for each in files if each.is_regular and _is_locked(each.fd)}
 
 
 def _is_locked(fd: int) -> bool:

@@ -30,6 +30,8 @@ class ProgramResources:
         All objects of the program whose classes are among `kinds`.
     fds
         The program's open file descriptors.
+    are_all
+        False if `objects` are only those that the program's variables hold.
 
     Attributes
     ----------
@@ -43,8 +45,10 @@ class ProgramResources:
         In a worker: the functions to call after each task.
     """
 
-    def __init__(self, objects: list[object], fds: Iterable[int]) -> None:
-        self.objects = objects
+    def __init__(
+        self, objects: list[object], fds: Iterable[int], *, are_all: bool = True
+    ) -> None:
+        self.objects, self._are_all = objects, are_all
         self.files = files.OpenFiles(objects, fds)
         self.connections = connections.connections_among(
             self.files.descriptors.values(), objects
@@ -65,6 +69,8 @@ class ProgramResources:
                 each.disconnect()
         thread_pools.reset(self.objects)
         self._queues = queues.InheritedQueues(self.objects)
+        if not self._are_all:
+            self._queues.watch_unknown()
         leave_screen()
 
     def check_queues(self, warn: Callable[[str], object]) -> None:

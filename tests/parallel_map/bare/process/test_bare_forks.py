@@ -299,3 +299,28 @@ def test_workers_that_are_cancelled_between_tasks_print_nothing(capfd):
         with pytest.raises(ZeroDivisionError):
             parallelz.map(lambda k: k / 0, range(8), n=4, progress=False)
     assert capfd.readouterr().err == ""
+
+
+def test_a_program_without_a_standard_input_can_map(tmp_path):
+    script = """
+        print(parallelz.map(abs, [-1, -2], progress=False))
+    """
+    command = ["sh", "-c", 'exec "$@" <&-', "sh", *command_for(tmp_path, script)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.stdout == "[1, 2]\n", done.stderr
+
+
+def test_queues_that_tasks_make_or_read_get_no_warning(tmp_path):
+    script = """
+        import queue, types
+        connections = types.SimpleNamespace(idle=queue.LifoQueue())
+        connections.idle.put("first")
+
+        def borrow(number):
+            queue.Queue().put(number)
+            connections.idle.put(connections.idle.get())
+            connections.idle.put("second")
+
+        parallelz.map(borrow, range(2), progress=False)
+    """
+    assert run(tmp_path, script).stderr == ""
