@@ -89,6 +89,13 @@ PROGRAMS = {
                 assert (ViewChanges._unchanged is None) == (code is change), code
             exec(undo, vars(lab))
     """,
+    "a small value travels after one that was too large": """
+        lab.ARCHIVE = [0, 1] * 300_000
+        with warns("lab.ARCHIVE"):
+            assert one(lab.archived) == (1, 0)
+        lab.ARCHIVE = [0, 1, 1]
+        assert one(lab.archived) == (1, 3)
+    """,
     "a memo follows a sweep, also back to the import's value": """
         for lab.STEPS in (1, 2, 3, 1):
             assert one(lab.remembered) == lab.STEPS

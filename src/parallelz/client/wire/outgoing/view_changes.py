@@ -29,12 +29,6 @@ SPARE_BYTES = 64 * 1024  # of the history's limit, for the rest of the patch and
 
 _TOO_LARGE = Withheld("it is too large for the history", is_doubtful=False)
 
-_too_large: dict[str, set[int]] = {}
-"""For each variable that was too large to send, by label, the ids of the objects in it.
-
-While it still holds these objects, the next map of a loop need not pickle it to find its size.
-"""
-
 
 class ViewChanges(ModuleChanges):
     """The changes to the user's modules, as they concern one map of a view."""
@@ -128,36 +122,15 @@ class ViewChanges(ModuleChanges):
     def _unsendable_among(self, ranks: Ranks) -> dict[Change, Withheld]:
         if not self._is_quick:
             return super()._unsendable_among(ranks)
-        by_label = grouped(ranks, lambda change: change.label)
-        large = {label for label, some in by_label.items() if _is_still_too_large(label, some)}
-        others = {change: rank for change, rank in ranks.items() if change.label not in large}
-        unsendable = super()._unsendable_among(others)
-        sizes = {}
-        for label in by_label.keys() - large:
-            if some := {k: rank for k, rank in by_label[label].items() if k not in unsendable}:
-                sizes[label] = self._packer.dump(some).nbytes
+        unsendable = super()._unsendable_among(ranks)
+        sendable = {change: rank for change, rank in ranks.items() if change not in unsendable}
+        by_label = grouped(sendable, lambda change: change.label)
+        sizes = {label: self._packer.dump(some).nbytes for label, some in by_label.items()}
+        large = set()
         room_bytes = self._room_bytes
         for label in sorted(sizes, key=lambda label: (sizes[label], label)):
             room_bytes -= sizes[label]
             if room_bytes < 0:
                 large.add(label)
-            if sizes[label] > PAYLOAD_BYTES_MAX:
-                _too_large[label] = _ids_in(by_label[label])
         self._left_behind |= large
         return unsendable | {change: _TOO_LARGE for change in ranks if change.label in large}
-
-
-def _is_still_too_large(label: str, changes: Iterable[Change]) -> bool:
-    return label in _too_large and _too_large[label] <= _ids_in(changes)
-
-
-def _ids_in(changes: Iterable[Change]) -> set[int]:
-    """Return the ids of the new values, or of their items if they are containers."""
-    ids: set[int] = set()
-    for change in changes:
-        value = change.value
-        if type(value) is dict:
-            ids.update(map(id, value.values()))
-        else:
-            ids.update(map(id, value if type(value) in (list, set, tuple) else [value]))
-    return ids
