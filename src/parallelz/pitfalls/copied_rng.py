@@ -62,7 +62,7 @@ class _Path(NamedTuple):
 
 
 def check_pickled(pickled: PickledFunction) -> Iterator[str]:
-    """Do `check_values` for the closure, the defaults and the globals of a function."""
+    """Yield warnings about random generators in a function's closure, defaults and globals."""
     function, _, names, _ = pickled
     copied = {name: function.__globals__.get(name) for name in names}
     return check_values(function.__name__, values_of(function) | copied, function)
@@ -72,6 +72,8 @@ def check_values(
     function_name: str, values: Mapping[str, object], function: object = None
 ) -> Iterator[str]:
     """Yield warnings if a function carries random generators, which each engine would copy.
+
+    Only the generators that the code of `function` can reach get a warning.
 
     Parameters
     ----------
@@ -96,7 +98,7 @@ def library_of(generator: object) -> str:
 
 
 def advice_for(generator: object) -> str:
-    """Return how tasks get their own numbers instead of those of a copied generator."""
+    """Return advice, for a warning, on what tasks should use instead of a copied generator."""
     instead = {
         "random": "the functions of the module random",
         "torch": "torch's default generator",
@@ -109,7 +111,7 @@ def advice_for(generator: object) -> str:
 
 
 def generators_among(values: Mapping[str, object], function: object = None) -> Iterator[Found]:
-    """Yield the generators that would be copied, also those in objects that the code can use.
+    """Yield the random generators among `values`, and those inside them that the code can use.
 
     Parameters
     ----------
@@ -123,7 +125,11 @@ def generators_among(values: Mapping[str, object], function: object = None) -> I
 
 
 def generators_in(argument: object, functions: Collection[object]) -> list[Found]:
-    """Return the generators in an argument that it uses itself, or any of `functions` can."""
+    """Return the random generators that a task may draw from through one of its arguments.
+
+    A generator inside the argument counts if the code of one of `functions` can reach it. If
+    the argument is a method or a `partial`, its own code decides instead.
+    """
     if type(argument) in (MethodType, BuiltinFunctionType, partial):
         return [*generators_among(held_by(argument), argument)]
     paths = _paths_in("", argument)
@@ -132,7 +138,10 @@ def generators_in(argument: object, functions: Collection[object]) -> list[Found
 
 
 def _paths_in(name: str, value: object) -> Iterator[_Path]:
-    """Yield the generators in an object and its attributes."""
+    """Yield each random generator in an object, with the attributes that lead to it.
+
+    `name` is the variable that holds the object. Warnings show it, as in ``model.rng``.
+    """
     waiting = [_Path(Found(name, value, None), (), ())]
     seen = {id(value)}
     for (name, value, sampler), holders, attributes in waiting:
@@ -185,7 +194,12 @@ def _is_reached(path: _Path, function: object) -> bool:
 
 
 def _words_used(function: object, holders: tuple[object, ...]) -> set[str]:
-    """Return the names in a callable, its helpers, and the methods of `holders` they name."""
+    """Return the identifiers and strings in the code of a callable and of its helpers.
+
+    They tell whether the code can reach a random generator inside an object. `holders` are the
+    objects on the way to it, such as ``model`` for ``model.rng``. Their methods are searched,
+    too, if the code names them, or if Python calls them implicitly, as it does ``__call__``.
+    """
     classes = [vars(kind) for holder in holders for kind in type(holder).__mro__[:-1]]
     words: set[str] = set()
 
@@ -205,7 +219,10 @@ def _words_used(function: object, holders: tuple[object, ...]) -> set[str]:
 
 
 def held_by(function: object) -> dict[str, object]:
-    """Return what a method, a partial or another callable object carries."""
+    """Return the data that a callable carries, by name.
+
+    That is the object of a method, the arguments of a `partial`, or a callable object itself.
+    """
     if isinstance(function, partial):
         given = {f"argument {number}": value for number, value in enumerate(function.args)}
         return held_by(function.func) | given | function.keywords
@@ -233,7 +250,11 @@ def check_module_values(function_name: str, values: Iterable[ModuleValue]) -> It
 
 
 def check_unseeded_in_modules(function: object, *, are_forks: bool) -> Iterator[str]:
-    """Do `check_unseeded` for what a function reads from modules."""
+    """Yield warnings about unseeded random generators that a function reads from modules.
+
+    If the workers are forks (`are_forks`), they all draw the same numbers from such a
+    generator. Otherwise the problem is that the map's ``seed=`` does not reach it.
+    """
     generators = never_renewed(values_read_by(function), function)
     return check_unseeded(generators, are_forks=are_forks)
 
@@ -245,7 +266,11 @@ def never_renewed(values: Iterable[ModuleValue], code: object) -> list[ModuleVal
 
 
 def check_unseeded(generators: Iterable[ModuleValue], *, are_forks: bool) -> Iterator[str]:
-    """Yield warnings about generators of modules that have no seed, for forks or with seed=."""
+    """Yield a warning for each of these random generators that its module made without a seed.
+
+    If the workers are forks (`are_forks`), they all draw the same numbers from it. Otherwise
+    the warning says that the map's ``seed=`` does not reach it.
+    """
     for module, name, value, *_ in generators:
         if _is_seeded(value):
             continue

@@ -21,7 +21,12 @@ def check(
     is_seeded: bool,
     are_forks: bool,
 ) -> Iterator[str]:
-    """Yield the warnings that the checks of the function alone do not give."""
+    """Yield warnings about modules' random generators that a map reaches only through objects.
+
+    An example is a generator that a method of an item reads. Those that `function` reads
+    directly are checked elsewhere. `rows` are the arguments of some of the map's calls, and
+    `is_seeded` says whether the map has a seed.
+    """
     reached = Reached([function, *chain(*rows)])
     name, functions = name_of(function), tuple(reached.functions)
     values, direct = [*values_in(reached)], [*values_read_by(function)]

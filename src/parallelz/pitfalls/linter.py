@@ -51,7 +51,9 @@ LOOKS_PER_S = 100
 
 
 class Linter:
-    """Checks what one client sends, given the names that it has set on engines.
+    """Warns about likely mistakes in the functions and arguments that one client sends.
+
+    `names` records the variables that this client has set on engines, for example with `push`.
 
     Attributes
     ----------
@@ -161,7 +163,11 @@ class Linter:
         self._check_rows(check, sequences)
 
     def _check_rows(self, check: RowCheck, sequences: Sequence[Iterable[object]]) -> None:
-        """Run a check on some of a map's items; on lazy ones when they are submitted."""
+        """Call `check` with the arguments of a few of a map's calls, and issue its warnings.
+
+        If the input is lazy, its items cannot be read yet. Then `check_calls` runs the check
+        later.
+        """
         self._awaiting_rows.pop(check.func, None)
         lists = cast("Sequence[Sequence[object]]", sequences)
         is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
@@ -194,7 +200,11 @@ class Linter:
         _warn(findings_of(self._surroundings.check, definition.name, function, parts))
 
     def check_pool(self, name: str, initializer: object, state: Digest) -> None:
-        """Check the initializer of a pool that shares its engines with earlier pools."""
+        """Warn if modules on reused engines may keep data from an earlier pool's initializer.
+
+        `name` is the name of the new initializer, and `state` is a digest of it and its
+        arguments.
+        """
         _warn(findings_of(self._reused.check, name, initializer, state))
 
     @cached_property
@@ -204,7 +214,10 @@ class Linter:
         return ReusedModules()
 
     def is_outdated(self, definition: Definition, mode: MapMode) -> bool:
-        """Return whether a module has changed since `check_function`. Any thread may ask."""
+        """Return whether a function needs `check_function` again before it is called in `mode`.
+
+        That is mainly so if a module's variable that it reads has changed. Any thread may ask.
+        """
         if definition.digest in self._with_changes:
             return not mode.module_changes
         watches = self.modules.watches.get(definition.digest)
@@ -250,7 +263,10 @@ class Linter:
 
 
 def check_open_files(function: object, resources: ProgramResources | None) -> None:
-    """Check how the function of a map uses open files; None: its workers inherit none."""
+    """Warn if a map's function uses open files or connections in a way that fails in workers.
+
+    `resources` are those that forked workers inherit, or None if the workers are not forks.
+    """
     files = resources.files if resources else None
     _warn(dict.fromkeys(findings_of(program_objects.check_files, function, files)))
     if resources and (lost := {each.fd for each in resources.connections}):
@@ -269,7 +285,10 @@ def check_cached_chunks(function: object) -> None:
 
 
 def check_results(function: object, results: Iterable[object]) -> None:
-    """Check whether the function of a map has left its results in the workers' variables."""
+    """Warn if a map has returned only None, and its function fills a variable of the program.
+
+    Each worker has filled only its own copy of that variable, so the data is lost.
+    """
     if all(each is None for each in results):
         _warn(findings_of(program_objects.check_filled, function))
 
@@ -280,7 +299,10 @@ def seeded_by_program() -> Sequence[str]:
 
 
 def watching_variables(sequence: Iterable[object], function: object) -> Iterable[object]:
-    """Return an input of a map that warns if reading it changes the function's variables."""
+    """Wrap the input of a map, to warn if reading it changes a variable that `function` reads.
+
+    An input that cannot do so, such as a list, is returned as it is.
+    """
     if is_passive(sequence):
         return sequence
     variables = findings_of(lambda: [WatchedVariables(function)])

@@ -145,7 +145,10 @@ class ModuleVariables:
 
 @functools.lru_cache(maxsize=64)
 def _literals_of(module: Node) -> dict[str, object]:
-    """Return the constants that a module assigns once, for one that was noted too late."""
+    """Return the variables to which a module's code assigns a constant once, as in ``N = 5``.
+
+    These stand in for the values after the import, if the module's snapshot was taken too late.
+    """
     steps = instructions(module.value.__spec__.loader.get_code(module.path[0]))
     stores = [pair for pair in pairwise(steps) if pair[1].opname == "STORE_NAME"]
     counts = Counter(store.argval for _, store in stores)

@@ -35,7 +35,7 @@ _READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile
 
 
 class _Use(NamedTuple):
-    """A variable outside a function of the user, and what that function does."""
+    """A variable that a user's function gets from outside, with the facts about its code."""
 
     name: str
     value: Any
@@ -83,7 +83,10 @@ def _uses_by(function: object) -> list[_Use]:
 
 
 def check_filled(function: object) -> Iterator[str]:
-    """Check a function that has returned nothing, and so was called for its effects."""
+    """Yield a warning if a function stores its results in a variable that workers have copied.
+
+    An example is ``results.append(x)``. Call this only if the function has returned nothing.
+    """
     uses = _uses_by(function)
     changes = [use for use in uses if use.is_change]
     copies = [use for use in changes if _is_copied(use.value)]
@@ -102,7 +105,10 @@ def check_filled(function: object) -> Iterator[str]:
 
 
 def _is_copied(value: object) -> bool:
-    """Return whether a value is plain data. A library's object may write to a file."""
+    """Return whether a value is plain mutable data, whose changes stay inside one worker.
+
+    An object of a library does not count, because changing it may write to a file.
+    """
     if instances([value], *_TABLES):
         return True
     contents = Contents(value)
@@ -117,7 +123,11 @@ def _has_own_memory(array: Any) -> bool:  # noqa: ANN401 - of numpy
 
 
 def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
-    """Check for uses of the program's files that workers cannot observe themselves."""
+    """Yield warnings if a function uses an open file of the program in a way that needs a loop.
+
+    It may read on without seeking, or write through an object that buffers the data in the
+    worker. `files` are the open files that forks inherit, or None if the workers are not forks.
+    """
     uses = _uses_by(function)
     seeks = any(use.facts.words & {"seek", "set"} for use in uses)
     for use in uses:
@@ -135,7 +145,11 @@ def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
 
 
 def check_connections(function: object, lost: set[int]) -> Iterator[str]:
-    """Check whether a function names a lost descriptor; it may catch the error and go on."""
+    """Yield a warning if a function uses a connection from which workers are cut off.
+
+    `lost` has the file descriptors of these connections. The task's own error would not be
+    enough, because the function may catch it and go on.
+    """
     for use in _uses_by(function):
         if hasattr(type(use.value), "fileno") and lost & {
             *findings_of(_descriptor_of, use.value)
@@ -145,7 +159,7 @@ def check_connections(function: object, lost: set[int]) -> Iterator[str]:
 
 
 def check_unpicklable(functions: list[PickledFunction]) -> Iterator[str]:
-    """Check whether functions may catch the NameError of a global that could not be sent."""
+    """Yield a warning if a global could not be pickled, and the code may hide its NameError."""
     codes = [each.function.__code__ for each in functions]
     missing = {name for each in functions for name in each.unpicklable}
     missing.difference_update(*(facts_of(code).bound for code in codes))
@@ -167,7 +181,11 @@ def _is_reader(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def _writes_to_memory(use: _Use, files: OpenFiles | None) -> bool:
-    """Return whether data goes to a shelf or a `StringIO`, as which a text file is pickled."""
+    """Return whether a function writes to a file-like variable whose data stays in the worker.
+
+    That is a shelf or a `StringIO`. Without forks (`files` is None), it is also a text file
+    that is open for reading and writing, because that arrives as a `StringIO`.
+    """
     file, words = use.value, use.facts.words
     if instances([file], "shelve.Shelf"):
         return use.is_change
@@ -184,7 +202,10 @@ def _is_of_library(value: object) -> bool:
 
 
 def _writes_to_buffer(use: _Use, files: OpenFiles) -> bool:
-    """Return whether a library's object may keep data that it would write when it is closed."""
+    """Return whether a function writes to a library's object that may buffer data for a file.
+
+    Such an object writes the rest when it is closed, but only the program closes its copy.
+    """
     if not _is_of_library(use.value):
         return False
     methods = (word for word in use.facts.words if word.startswith("write"))

@@ -1,4 +1,7 @@
-"""Finds the global generators that the program has seeded; `engine.isolation.draws` goes on."""
+"""Finds the global random generators that the program has seeded, as by ``random.seed(1)``.
+
+Workers do not follow such a seed, so `engine.isolation.draws` warns if a task draws from them.
+"""
 
 from __future__ import annotations
 

@@ -59,7 +59,10 @@ def _home_of(code: object) -> str:
 
 
 def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
-    """Return the modules that name an environment variable of this code; all if it has none."""
+    """Return the user's modules that mention an environment variable that `functions` mention.
+
+    Any string in upper case counts as such a variable. If there is none, return all modules.
+    """
     own = (each for each in functions if user_modules.is_own(each.__module__))
     names = [text for each in own for text in facts_of(each.__code__).texts if text.isupper()]
     return {
@@ -80,7 +83,11 @@ def _words_set_by(function: FunctionType) -> set[str]:
 
 
 def _reads_in_import(text: str, words: set[str]) -> bool:
-    """Return whether a module reads the environment outside its functions, if that is set."""
+    """Return whether a module's import reads environment variables that an initializer may set.
+
+    `text` is the module's source. `words` are the names that the initializer affects. They
+    include ``environ`` if it sets environment variables.
+    """
     if words.isdisjoint(_READING_VARIABLES):
         return False
     code = compile(text, "", "exec", dont_inherit=True)

@@ -35,7 +35,10 @@ def are_hashes_random() -> bool:
 
 
 def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
-    """Check a seeded function, given the arguments of some of its calls."""
+    """Yield a warning if a seeded function's results may depend on the order of a set.
+
+    `rows` are the arguments of some of its calls, which may contain sets.
+    """
     if are_hashes_random() and (place := place_of_ordered_use(function, rows)):
         yield (
             f"seed= may give other results in the next run, because {place} uses a set, and the"
@@ -46,7 +49,10 @@ def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
 
 
 def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()) -> str:
-    """Return where the user's code may depend on the order of a set, or ""."""
+    """Return where the user's code may depend on the order of a set, or "".
+
+    The text looks like ``simulate (line 12)``. `rows` are the arguments of some calls.
+    """
     reached = Reached([function, *chain(*rows)], has_all_members=True)
     variables = _variables_in(reached, function, rows)
     names_of_sets = {name for name, value in variables if _holds_set(value)}
@@ -78,7 +84,10 @@ def _is_numeric(value: object) -> bool:
 def _variables_in(
     reached: Reached, function: object, rows: Sequence[Sequence[object]]
 ) -> Iterator[tuple[str, object]]:
-    """Yield the values that the code receives, with their names there."""
+    """Yield the name and value of each variable, attribute and argument that the code can read.
+
+    `reached` has the code that `function` leads to, and `rows` are the arguments of some calls.
+    """
     held = held_by(function)
     for namespace in (held, *reached.namespaces):
         yield from namespace.items()
@@ -92,7 +101,11 @@ def _variables_in(
 
 
 def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
-    """Yield the sets in some code, apart from those that it only searches, counts or sorts."""
+    """Yield the expressions in `node` that are sets whose order may matter.
+
+    A set that is only filled, searched, counted or sorted is left out. `names` are the
+    variables that are known to hold sets; assignments add to it.
+    """
     if isinstance(node, ast.expr) and _is_set(node, names):
         yield node
     match node:
@@ -109,7 +122,10 @@ def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
 
 
 def _is_set(node: ast.AST, names: set[str]) -> bool:
-    """Return whether an expression is a set that may have other things than numbers."""
+    """Return whether an expression is a set that may have other things than numbers.
+
+    `names` are the variables that are known to hold such sets.
+    """
     match node:
         case ast.Call(ast.Name("set" | "frozenset"), [ast.Call(ast.Name("range"))]):
             return False

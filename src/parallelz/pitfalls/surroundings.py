@@ -37,7 +37,10 @@ def _functions_of(function: object) -> list[FunctionType]:
 
 
 def parts_set_by(function: object) -> set[str]:
-    """Return which of `DIRECTORY` and `VARIABLES` a callable may set where it runs."""
+    """Return whether a callable may set its working directory, environment variables, or both.
+
+    The result is a set that has `DIRECTORY`, `VARIABLES`, both or neither.
+    """
     code = (each for each in _code_of(function) if type(each) is not type)
     names = {k.__name__ for k in code if isinstance(k, FunctionType | BuiltinFunctionType)}
     parts = parts_set_with(names)
@@ -48,7 +51,10 @@ def parts_set_by(function: object) -> set[str]:
 
 
 def parts_set_with(words: set[str]) -> set[str]:
-    """Return which of `DIRECTORY` and `VARIABLES` code with these words may set."""
+    """Guess from the identifiers in some code whether it sets the directory or the environment.
+
+    The result has `DIRECTORY` for ``chdir``, and `VARIABLES` for words such as ``environ``.
+    """
     parts = set()
     if "chdir" in words and "contextlib" not in words:  # whose change does not last
         parts.add(DIRECTORY)
@@ -65,7 +71,7 @@ def _directory() -> str:
 
 
 class Surroundings:
-    """The directory and the variables that the program had when its engines last got them."""
+    """The program's working directory and environment variables, as engines last got them."""
 
     def __init__(self) -> None:
         self._directory = _directory()
@@ -82,7 +88,11 @@ class Surroundings:
         self._followed |= parts
 
     def check(self, name: str, function: object, own_parts: set[str]) -> Iterator[str]:
-        """Yield a warning for each part that has changed, unless the function sets it, too."""
+        """Yield a warning if the program has changed its working directory or its environment.
+
+        `function`, called `name`, is about to be sent. `own_parts` says which of `DIRECTORY`
+        and `VARIABLES` it sets itself, and those get no warning.
+        """
         quiet = self._followed | own_parts | self._warned
         self._followed = self._followed | own_parts if own_parts else set()
         if own_parts and type(function) is BuiltinFunctionType:
@@ -114,7 +124,11 @@ class Surroundings:
 
 
 def _named(variables: set[str], function: object, module_count: int) -> list[str]:
-    """Return the variables that occur in the script, the function, or the older modules."""
+    """Return those of the environment variables whose names occur in the user's code.
+
+    That is the script, the function, and the user's modules among the first `module_count` of
+    `sys.modules`. A module that was imported later may have set the variable itself.
+    """
     sources = user_modules.current().sources
     older = sources.keys() & [*sys.modules][:module_count]
     texts = [*script_texts(), *(sources[name].text or "" for name in older)]

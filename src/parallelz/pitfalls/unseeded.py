@@ -16,10 +16,10 @@ from parallelz.serialize.modules.files import is_own_file
 
 
 def watch_new_generators(is_seeded: Callable[[], bool], warn: Callable[[str], object]) -> None:
-    """Make numpy and `random` tell when they seed a generator from the system.
+    """Patch numpy and `random`, to warn if a seeded task creates a generator without a seed.
 
-    `is_seeded` returns whether a task with a seed is running, and `warn` tells its client.
-    Call this only once.
+    `is_seeded` returns whether a task with a seed is running, and `warn` sends a text to its
+    client. Call this only once.
     """
     try:
         module = importlib.import_module("numpy.random.bit_generator")
@@ -57,7 +57,11 @@ def _check_python(caller: FrameType | None) -> Iterator[str]:
 
 
 def _will_be_seeded(frame: FrameType) -> bool:
-    """Return whether a generator only starts from the system, as ``RandomState(1)`` does."""
+    """Return whether the numpy generator that `frame` is creating will get a seed right away.
+
+    ``RandomState(1)`` and unpickling both draw entropy from the system first, and then replace
+    it.
+    """
     code = frame.f_code
     has_arguments = code.co_code[frame.f_lasti + 1] > 0
     is_legacy = "RandomState" in code.co_names and "default_rng" not in code.co_names

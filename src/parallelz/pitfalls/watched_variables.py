@@ -88,7 +88,7 @@ class WatchedVariables:
         self._add(item, is_item=True)
 
     def check(self) -> Iterator[str]:
-        """Yield a warning, once, if one has changed."""
+        """Yield a warning if a watched variable has changed, unless one was yielded earlier."""
         for name, read, words, before in () if self._has_warned else self._watched:
             if _contents(read(), words) != before:
                 self._has_warned = True
