@@ -154,7 +154,10 @@ def chosen_items(total: int, count: int, cached: set[int]) -> list[int]:
 
 
 def _may_harm_program(value: object) -> bool:
-    """Return whether an item has crashed its worker, or has exceeded a limit."""
+    """Return whether an item's result is an error that makes it unsafe to run in the program.
+
+    The item may have crashed its worker, or exceeded a limit of time or memory.
+    """
     return isinstance(value, ParallelzError) and (
         not isinstance(value, RemoteError)
         or isinstance(value, EngineError | MemoryError | TimeoutError)

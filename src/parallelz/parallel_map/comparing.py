@@ -74,7 +74,7 @@ def _differences(
 
 
 class _Nothing:
-    """Stands for a part that only another result has."""
+    """Stands for a key or attribute that one of the compared results lacks."""
 
     def __repr__(self) -> str:
         return "missing"
@@ -175,7 +175,11 @@ def _attributes(state: Mapping[str, Value]) -> dict[str, Value]:
 
 
 def _array_differences(arrays: list[Value], place: str) -> Iterator[Difference]:
-    """Yield the first element that differs, or the whole array if any element varies."""
+    """Compare the map's array, ``arrays[0]``, with the others, which come from plain calls.
+
+    Yield the first element that differs, or the whole array if the plain calls also disagree
+    with each other. `place` is the path from the result to the array, such as ``['fit']``.
+    """
     mapped, plain, *repeats = arrays
     numpy = sys.modules["numpy"]
     with numpy.errstate(all="ignore"):
@@ -216,7 +220,10 @@ def _are_close(mapped: Value, plain: Value) -> bool:
 
 
 def _vary(one: Value, other: Value) -> bool:
-    """Return whether two plain calls differ. Two times on a clock are close, but not equal."""
+    """Return whether the results of two plain calls for the same item differ.
+
+    A float gets no tolerance here, because two readings of a clock are close, but not equal.
+    """
     if isinstance(one, float):
         return repr(one) != repr(other)
     return bool(differences(one, [other]))

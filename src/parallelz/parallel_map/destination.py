@@ -1,4 +1,4 @@
-"""Combines the arguments of a map with its block of `using` and the environment."""
+"""Decides where a map runs, from its arguments, its `using` block and the environment."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ _kept: list[dict[int, Any]] = [{}]
 
 
 class MapResults:
-    """What a back end leaves of one `map`, also if it raises an error.
+    """The results of one `map`, which its back end fills in, even if it then raises an error.
 
     Attributes
     ----------
@@ -42,7 +42,11 @@ class MapResults:
     def stop_early(
         self, error: BaseException, end: Callable[[BaseException], dict[int, object]]
     ) -> None:
-        """Call a function that ends the map and returns `finished`, despite one more Ctrl-C."""
+        """Stop a map after `error`, and store the results that it had finished in `finished`.
+
+        ``end(error)`` cancels the map, and returns these results by the indices of their items.
+        A first Ctrl-C during that call is put off, so that the results are not lost.
+        """
         with surviving_one_interrupt(_ask_for_patience) as interrupts:
             self.finished = end(error)
             keep_for_prompt(self.finished)
@@ -88,13 +92,20 @@ def finished_results() -> dict[int, Any]:
 
 
 def keep_for_prompt(results: dict[int, object]) -> None:
-    """Keep results apart from their exception, which the next typing mistake would free."""
+    """Keep a stopped map's results for `finished_results`, if there is a notebook or prompt.
+
+    The exception has them, too, but the user's next typing mistake would replace and free it.
+    """
     if results and _has_prompt():
         _kept[0] = results
 
 
 def add_results(error: BaseException, results: dict[int, object]) -> None:
-    """Give an exception the finished results, without hiding an attribute of its own."""
+    """Attach a map's finished results to its exception, and add a note on how to get them.
+
+    They become ``error.parallelz_results``, and also ``error.results`` unless the exception has
+    such an attribute of its own.
+    """
     keep_for_prompt(results)
     attributes, name = vars(error), "parallelz_results"
     # An error of a nested map comes with the results of that one.

@@ -295,7 +295,10 @@ def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
 
 
 def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterator[object]:
-    """Yield the results up to the first error, also those that its chunk had finished."""
+    """Yield a lazy map's results; at an error or Ctrl-C, cancel the map and raise it.
+
+    If an item in a chunk fails, the results of the chunk's earlier items are yielded first.
+    """
     try:
         yield from itertools.chain(results)  # which hides its `close`
     except (Exception, KeyboardInterrupt) as error:
@@ -305,7 +308,10 @@ def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterat
 
 
 def _hand_over(value: object, workers: Workers) -> Iterator[object]:
-    """Yield to the program, whose own writes to its files then need no warning."""
+    """Yield one value to the user's loop, and do not blame tasks for what it writes to files.
+
+    Warnings about the tasks' use of the program's open files are issued first.
+    """
     files = workers.files
     for text in files.warnings() if files else ():
         warn_user(text, CorrectnessWarning)

@@ -15,9 +15,10 @@ _OF_NEW_PROCESSES = re.compile(r"did not send|not sent|pickle|read-only|Bad file
 
 
 class LostForks:
-    """A context manager that adds such a note to errors which forks might have avoided.
+    """A context manager that tells, in a note on an error, why the workers were not forks.
 
-    It does nothing unless `blame` was called.
+    Only errors that forks might have avoided get the note, such as a failure to pickle. It does
+    nothing unless `blame` was called.
     """
 
     def __init__(self) -> None:

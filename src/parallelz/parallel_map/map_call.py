@@ -89,11 +89,14 @@ class MapCall(NamedTuple):
 
     @property
     def given_flags(self) -> dict[str, Any]:
-        """The flags that are not None."""
+        """The options for the view that the user has set, that is, those that are not None."""
         return {name: value for name, value in self.flags.items() if value is not None}
 
     def check(self, method: str) -> None:
-        """Raise an error for bad arguments, and warn of doubtful ones."""
+        """Raise an error for bad arguments, and warn of doubtful ones.
+
+        `method` is "map" or "imap", for the messages.
+        """
         example = f"as in parallelz.{method}(function, items)"
         if not callable(self.f):
             raise TypeError(
@@ -179,7 +182,7 @@ def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
 
 
 def default_options_text() -> str:
-    """Return the options that the environment holds; none in a task or in what it starts."""
+    """Return the text of ``PARALLELZ_MAP_OPTIONS``; "" in a task and in its subprocesses."""
     is_in_task = TASK_CLUSTER_VARIABLE in os.environ
     return "" if is_in_task else os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
 

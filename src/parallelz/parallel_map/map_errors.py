@@ -52,7 +52,7 @@ def _ask_for_longest(
     unfinished: Unfinished,
     sequences: Sequence[Sequence[object]],
 ) -> None:
-    """Show the item that has run longest, and the lines at which it is."""
+    """Add a note to `error` that names the item that has run longest, and shows its stack."""
     from parallelz.client.performance.stacks import request_stacks, stack_lines
 
     loads = _running_tasks(connection)
@@ -75,7 +75,10 @@ def note_longest(
     running_s: float,
     lines: Sequence[str],
 ) -> None:
-    """Add the note about the task that has run longest, with the lines of its stack."""
+    """Add the note about the task that has run longest, with the lines of its stack.
+
+    `items` are the indices of that task's items in `sequences`, the inputs of the map.
+    """
     which = f"The chunk of items {numbers_text([items])}"
     if len(items) == 1:
         arguments = arguments_text([each[items[0]] for each in sequences])

@@ -19,7 +19,7 @@ __tracebackhide__ = is_parallelz_error
 
 
 def run(destination: Destination, results: MapResults) -> None:
-    """Run a map, and put what it gives into `results`."""
+    """Run a map on a cluster, and store its results in `results`, even if it stops early."""
     choice = ClusterChoice(destination)
     if choice.may_spare_jobs():
         with suppress(CacheMiss):

@@ -1,4 +1,4 @@
-"""`parallelz.map`: a function and its items, and the list of results."""
+"""`parallelz.map`, which calls a function on each item in parallel and returns a list."""
 
 from __future__ import annotations
 
@@ -319,7 +319,11 @@ def _run(destination: Destination, results: MapResults) -> None:
 def _read(
     f: object, sequences: Sequence[Iterable[object]], *, is_strict: bool
 ) -> Sequence[Sequence[object]]:
-    """Return sequences of equal length. Workers start later, since reading may set globals."""
+    """Read the inputs of a map into memory, and return them as sequences of equal length.
+
+    Call this before the workers start, because an iterator may set globals that `f` reads. With
+    `is_strict`, inputs of different lengths raise ValueError.
+    """
     watched = [watching_variables(each, f) for each in sequences]
     read = columns(read_strictly(watched) if is_strict else watched)
     return [each if are_in_memory([each]) else list(each) for each in read]

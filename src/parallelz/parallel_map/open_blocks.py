@@ -39,7 +39,7 @@ innermost: ContextVar[Block | None] = ContextVar("block", default=None)
 
 
 def current_block() -> Block | None:
-    """Return the innermost block of this context; a forked process has none."""
+    """Return the innermost `using` block that is open here, or None. A fork is in no block."""
     block = innermost.get()
     return block if block is not None and block.pid == os.getpid() else None
 

@@ -18,7 +18,7 @@ class StartNotice:
         self.reset()
 
     def reset(self) -> None:
-        """Begin as in a new program."""
+        """Forget all earlier maps, and whether the notice was shown."""
         self._count = 0
         self._lost_s = self._total_s = 0.0
         self._is_given = False

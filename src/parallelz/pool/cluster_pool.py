@@ -139,7 +139,11 @@ def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
 
 
 def finish_workers(jobs: Jobs, *, is_of_map: bool = False) -> None:
-    """Let the tasks of `Pool.view` finish, and then the workers, before a closed pool stops."""
+    """Wait for the remaining tasks of a closed pool or a map, then let each worker clean up.
+
+    The remaining tasks include those submitted through `Pool.view`. `is_of_map` says that the
+    workers have served `parallelz.map`, and not a pool.
+    """
     connection = jobs.connection
 
     def wait() -> None:

@@ -90,9 +90,10 @@ def may_fork(
 
 
 def share_streams(cluster: Cluster) -> None:
-    """Let workers that are not forks write to the program's streams, too, if they can.
+    """Make workers that are not forks print straight to the program's streams, if they can.
 
-    Otherwise their output is captured, which limits its length. A history needs that.
+    Otherwise their output is captured, which limits its length. A cluster with a history always
+    captures it, in order to store it.
     """
     if (config := config_of(cluster)) is None:
         return
@@ -177,13 +178,20 @@ class Forks:
         configure_workers(cluster, self)
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
-        """Fork the controller, which then need not import much."""
+        """Fork the controller with these command-line arguments, and return its pid.
+
+        Its output goes to the descriptor `log`, and it inherits the descriptors `fds`.
+        """
         return fork_program(partial(_run_controller, arguments), {1, 2, *fds}, log)
 
     def supervisor(
         self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
     ) -> int:
-        """Fork the supervisor, which forks the workers."""
+        """Fork the supervisor, which forks `n` workers, and return its pid.
+
+        It gets these command-line arguments and environment variables, and reports events to
+        the file descriptor `log`.
+        """
         if self._has_forked and (library := library_with_threads()):
             raise ClusterError(f"new workers cannot be forked, because {library} runs threads")
         self._has_forked = True

@@ -25,7 +25,13 @@ def stop_at(
     row: Any,  # noqa: ANN401 - of the board
     writer: RecordWriter,
 ) -> None:
-    """Open the debugger when no other worker has the terminal; without one, only say so."""
+    """Stop a task at `frame` in pdb, as soon as no other worker's debugger uses the terminal.
+
+    `terminal` is the descriptor of the program's terminal. If it is None, the task goes on, and
+    `writer` tells the program of the skipped breakpoint. Debuggers take turns by locking the
+    file `lock`. `row` is this worker's row of the shared board, where it marks that it is being
+    debugged.
+    """
     if terminal is None or not lenders:
         code = frame.f_code
         writer.tell("breakpoint", f"{code.co_name} ({code.co_filename}, line {frame.f_lineno})")

@@ -1,4 +1,4 @@
-"""Turns what bare forks leave on their board and in their files into the results of a map."""
+"""Builds a map's results from what its forked workers leave in shared memory and in files."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ class Collector:
             self._warnings.append(text)
 
     def warn(self) -> None:
-        """Give the warnings that workers have sent since the last call, one for each topic."""
+        """Issue the warnings that workers have sent since the last call, without repeats."""
         while self._warnings:
             warn_user(self._warnings.pop(0), CorrectnessWarning)
 

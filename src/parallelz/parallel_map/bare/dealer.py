@@ -26,7 +26,7 @@ _FULL = _SPAN // 2
 
 
 class Dealer:
-    """Gives each number in ``range(count)`` to exactly one of the forked workers.
+    """Gives each task number in ``range(count)`` to exactly one of the forked workers.
 
     Create it before the fork, and close it after the map.
     """
@@ -42,7 +42,7 @@ class Dealer:
         return [each.file.fd for each in (self._next, *self._blocks)]
 
     def has_tasks(self) -> bool:
-        """Return whether any number has not been taken yet."""
+        """Return whether any task has not been taken by a worker yet."""
         return self._next.add(0) < self._count or any(map(_has_tasks, self._blocks))
 
     def begin_again(self, count: int) -> None:

@@ -28,7 +28,7 @@ PATIENCE_S = 1.0
 
 
 class Display:
-    """Shows the state of one map."""
+    """Shows the progress bar, the workers' output and the first failure of one map."""
 
     def __init__(self, job: Job, collector: Collector) -> None:
         self._job, self._collector = job, collector
@@ -55,7 +55,7 @@ class Display:
             yield
 
     def take_last_output(self, child: Child) -> None:
-        """Keep the rest of a worker's output for the next `update`, because it has ended."""
+        """Read the remaining output of a worker that has exited; the next `update` shows it."""
         for stream in child.streams:
             self._last_texts += stream.read(child.task, is_last=True)
 

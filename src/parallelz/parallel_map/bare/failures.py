@@ -1,4 +1,4 @@
-"""Builds the errors of a map on bare forks, with the texts and notes of a client."""
+"""Builds the errors of a map on bare forks, with the same texts and notes as on a cluster."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ def unloadable(job: Job, child: Child, task: int, cause: BaseException) -> Failu
 
 
 def died(job: Job, child: Child, *, is_out_of_memory: bool, was_alone: bool) -> Failure:
-    """Return the failure of the task whose worker has died."""
+    """Return the failure of the task whose worker has died.
+
+    `was_alone` says whether no other worker was left, which changes the advice about memory.
+    """
     error = death_of(
         child, _memory_cause(child, was_alone=was_alone) if is_out_of_memory else ""
     )

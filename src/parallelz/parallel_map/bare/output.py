@@ -68,7 +68,7 @@ class TaskMarks:
         return quote([*map(last_text, self._sizes)])
 
     def flush(self) -> None:
-        """Write what is left in buffers, because the worker exits."""
+        """Flush the worker's stdout and stderr. Call this before the worker exits."""
         for stream in (sys.stdout, sys.stderr, *self._inherited):
             with contextlib.suppress(AttributeError, OSError, ValueError):
                 stream.flush()

@@ -55,7 +55,11 @@ class Child:
         self._files: list[PrivateFile] = []
 
     def start(self, tasks: Sequence[int], kept: Collection[int], owner: str) -> None:
-        """Fork the worker, which inherits the descriptors that are `kept`."""
+        """Fork the worker, which then takes its share of `tasks` from the dealer.
+
+        It inherits the file descriptors in `kept`. `owner` is a mark of the map, which goes
+        into the worker's environment, so that the subprocesses of its tasks can be found later.
+        """
         for name in ("results", "stdout", "stderr"):
             self._files.append(PrivateFile(appender_of(new_memory_file(f"parallelz-{name}"))))
         records, *self.output_files = (each.fd for each in self._files)
@@ -96,12 +100,12 @@ class Child:
 
     @property
     def task(self) -> int:
-        """The task that it has started last, or `NO_TASK`."""
+        """The number of the task that the worker has started last, or `NO_TASK`."""
         return int(self.row[TASK])
 
     @property
     def running_s(self) -> float:
-        """How long ago that task has started."""
+        """The seconds since the worker started its latest task."""
         return time.monotonic() - float(self.row[STARTED_S])
 
     def hear_bell(self) -> None:
@@ -130,7 +134,7 @@ class Child:
         return self.exit is not None
 
     def signal(self, number: int) -> None:
-        """Send it a signal, unless it has ended."""
+        """Send a signal to the worker, unless it has exited."""
         if self.pid and not self.reap():
             with contextlib.suppress(ProcessLookupError):
                 send_signal(self.pid, number)
@@ -141,7 +145,7 @@ class Child:
         self.signal(SIGKILL)
 
     def close(self) -> None:
-        """Kill it unless it has ended, and close its files."""
+        """Kill the worker unless it has exited, and close its files."""
         try:
             if self.pid and self.exit is None:
                 self.signal(SIGKILL)

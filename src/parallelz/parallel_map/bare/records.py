@@ -132,7 +132,10 @@ class RecordWriter:
 
 
 class Records(NamedTuple):
-    """Consecutive records of one kind. Only those of the kind `ITEM` come several at once."""
+    """Consecutive entries of one kind from a worker's file of results and messages.
+
+    Only small results (the kind `ITEM`) come several at once.
+    """
 
     kind: int
     tasks: list[int]
@@ -176,7 +179,10 @@ class RecordReader:
             self._staging.length[0] = 0
 
     def _next(self, size: int) -> tuple[Records, int] | None:
-        """Return the next records and their end, unless they reach beyond this size."""
+        """Return the next unread entries of the file, and the offset at which they end.
+
+        Return None if the first `size` bytes of the file hold no further complete entry.
+        """
         start = self._position + _HEADER.size
         if start > size:
             return None

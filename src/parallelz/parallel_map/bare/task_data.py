@@ -204,7 +204,10 @@ class TaskData:
 
 
 class _RowPlan(Sharing):
-    """Finds what the rows share, for forks that copy the rest of each row themselves."""
+    """Finds the large values that a map's items share, so that these are pickled only once.
+
+    The forks copy the rest of each task's arguments themselves.
+    """
 
     def __init__(
         self, function: object, columns: Sequence[Any], linter: Linter, heritage: Heritage
@@ -215,13 +218,17 @@ class _RowPlan(Sharing):
             self._members = members_of(function)
 
     def has_generators(self) -> bool:
-        """Return whether a sample of the rows has random generators."""
+        """Return whether a sample of the map's items contains random generators."""
         copied_generators.clear()
         self._read(self._sample)
         return bool(copied_generators)
 
     def shared_values(self) -> SharedPickles:
-        """Return the values that are pickled once for all rows, or raise NeedsCluster."""
+        """Return the large values that several items share, pickled once for the whole map.
+
+        Raise `NeedsCluster` if an item cannot be pickled, or if copying it alone would cut its
+        links to data that the function or other items use.
+        """
         sample = self._read(self._sample)
         if not sample.is_complete:
             raise NeedsCluster("an item cannot be pickled")  # a client says which part
@@ -266,9 +273,9 @@ def _carries_data(function: object) -> bool:
 
 
 def _unnamed_part(frames: Payload) -> Definition:
-    """Return a large value of a pickled function under a random digest.
+    """Wrap a large value of a pickled function as a definition, with a random digest.
 
-    Hashing it would take time for nothing, because forks serve only one map.
+    Hashing the value would take time for nothing, because forks serve only one map.
     """
     return Definition(Digest(os.urandom(16)), FRAMES, frames)
 
@@ -280,7 +287,10 @@ def _needs_copies(column: Any) -> bool:  # noqa: ANN401 - a list, tuple, range o
 
 
 def _code_and_handles_in(function: object) -> list[object]:
-    """Return what a callable carries and its copies must share, such as closures and locks."""
+    """Return the code and the unpicklable objects, such as locks, that a callable carries.
+
+    The tasks' copies of the callable share these objects instead of copying them.
+    """
     handles: list[object] = []
 
     def code_in(data: object) -> list[object]:
@@ -292,7 +302,7 @@ def _code_and_handles_in(function: object) -> list[object]:
 
 
 def _held_once(definition: Definition) -> Definition:
-    """Return a definition whose large frames take memory only once, for all workers."""
+    """Return a pickled function whose large buffers take memory only once, for all workers."""
     data, buffers = definition.payload
     if definition.payload.nbytes > VALUE_BYTES_MAX:
         buffers = for_many_readers(buffers)

@@ -137,7 +137,11 @@ class Worker:
         self._is_forked = False
 
     def run(self, tasks: Sequence[int], variables: dict[str, str], program_pid: int) -> int:
-        """Run those of the tasks that the dealer gives this worker; return the exit status."""
+        """Run those of the tasks that the dealer gives this worker; return the exit status.
+
+        `variables` are added to the environment. If the program `program_pid` has already
+        exited, no task runs.
+        """
         terminate_group_at_eof(self._own.lifeline)
         if is_orphan(program_pid):
             return 1
@@ -286,7 +290,7 @@ class Worker:
         hints.add_hint(error)
 
     def _end_programs(self) -> None:
-        """End the programs that the running task has started."""
+        """Terminate the subprocesses that the running task has started."""
         age_s = time.monotonic() - self._row[STARTED_S] + descendants.tick_s()
         since_s, owner = descendants.clock() - age_s, os.environ[descendants.OWNER_VARIABLE]
         family = descendants.ProcessTree().family(os.getpid(), owner, since_s)
@@ -310,7 +314,7 @@ class Worker:
 
     @property
     def running_id(self) -> str:
-        """See `Lender`."""
+        """An id of the running task, made of this worker's pid and the task's number."""
         return f"{os.getpid()}-{int(self._row[TASK])}"
 
     def after_each_task(self, function: Callable[[], object]) -> None:
@@ -323,7 +327,7 @@ class Worker:
         return False
 
     def stop(self, reason: str) -> None:
-        """See `Lender`. Only pools retire their workers."""
+        """Ignore a request to retire this worker, because only pools replace their workers."""
 
     def _stop_at(self, frame: FrameType) -> None:
         from parallelz.parallel_map.bare.breakpoints import stop_at

@@ -76,7 +76,7 @@ call_in_children(_renew_lock)
 
 
 def run(call: MapCall, worker_count: int, results: MapResults) -> None:
-    """Run a map, and put what it gives into `results`.
+    """Run a map on forks of the program, and store its results in `results`.
 
     Raises
     ------
@@ -107,7 +107,10 @@ def run(call: MapCall, worker_count: int, results: MapResults) -> None:
 
 
 def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, set[int]]:
-    """Return the job, and the descriptors that its workers inherit."""
+    """Return all that a map's workers need, and the file descriptors that they inherit.
+
+    The cleanup of the files that this opens is added to `stack`.
+    """
     with _setting_up:
         descriptors = open_descriptors() - private_descriptors()
     data = TaskData(call)
@@ -176,7 +179,7 @@ def _is_user_here() -> bool:
 
 
 class _Run:
-    """The program's side of one map."""
+    """Forks the workers of one map, collects their results, and replaces those that crash."""
 
     def __init__(self, job: Job, kept: set[int]) -> None:
         self._job, self._kept = job, kept

@@ -26,7 +26,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Using(AbstractContextManager[None]):
-    """A context manager or decorator that notes whether it is used as either."""
+    """What `using` returns: a context manager or decorator that records whether it was used.
+
+    A later map warns if it was not, because the user has probably forgotten ``with``.
+    """
 
     def __init__(self, client: object, cluster_options: dict[str, Any]) -> None:
         self._block = _block(client, cluster_options)

@@ -19,7 +19,10 @@ from parallelz.warning_categories import CorrectnessWarning
 
 @contextmanager
 def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterator[Workers]:
-    """Start the cluster, and yield its engines. See `serving` for `started`."""
+    """Start the cluster `own` as forks of the program, yield its engines, and then stop it.
+
+    `started` holds the cluster's cleanup, which this takes over; see `serving`.
+    """
     roots = [call.f, *call.sequences]
     copies = call.copy or not are_in_memory(call.sequences)
     mode = FRESH_LOOP_MODE._replace(copies=copies)

@@ -60,7 +60,7 @@ class _Idle(NamedTuple):
 
 
 class _Keeper:
-    """Holds at most one cluster, and only while no map uses it; for any thread."""
+    """Holds an idle cluster between two maps, at most one. Any thread may use it."""
 
     def __init__(self) -> None:
         self.disown()
@@ -101,7 +101,11 @@ class _Keeper:
         return None
 
     def keep(self, own: OwnCluster, origin: object) -> None:
-        """Hold a cluster whose engines have been replaced, for `IDLE_S`."""
+        """Keep a cluster for the next map, and stop it if none comes within `IDLE_S` seconds.
+
+        Its engines must have been replaced. `origin` is what it has inherited from the program,
+        such as ``sys.path``; `take` compares that.
+        """
         timer = threading.Timer(IDLE_S, self.stop)
         timer.name, timer.daemon = "parallelz-kept-cluster", True
         timer.start()
@@ -125,7 +129,11 @@ atexit.register(keeper.stop)
 
 @contextlib.contextmanager
 def kept_workers(options: Mapping[str, Any], size_max: int) -> Iterator[Workers]:
-    """Yield new engines, at least ``options["n"]``. A crash or Ctrl-C stops their cluster."""
+    """Yield fresh engines of the kept cluster, or of a new one, and keep it for the next map.
+
+    There are between ``options["n"]`` and `size_max` engines. After a crash or Ctrl-C, the
+    cluster is stopped instead of kept.
+    """
     origin = _origin_of(options)
     own = keeper.take(origin, range(options["n"], size_max + 1)) or OwnCluster(options)
     is_sound = False
@@ -187,7 +195,11 @@ def _replace_engines(client: Client) -> bool:
 
 
 def _is_worker() -> bool:
-    """Return whether this process may be one of many, and may end without its exit handlers."""
+    """Return whether this process is an engine or a child of `multiprocessing`.
+
+    Such a process must keep no cluster, because it may be one of many, and may exit without
+    running its exit handlers.
+    """
     module = sys.modules.get("multiprocessing")
     return is_on_engine() or (module is not None and module.parent_process() is not None)
 

@@ -16,7 +16,11 @@ from parallelz.warning_categories import ClusterWarning
 def new_workers(
     own: OwnCluster, started: ExitStack, options: Mapping[str, Any], item_count: int
 ) -> AbstractContextManager[Workers]:
-    """Start the cluster, which has these options. See `serving` for `started`."""
+    """Start the cluster `own`; return a context manager that yields its engines, then stops it.
+
+    `options` are those of the cluster. A map of several items gets a warning if it has only one
+    worker by default. `started` holds the cluster's cleanup, which this takes over.
+    """
     own.start()
     config = config_of(own.cluster)
     is_configured = config is not None and (config.cluster.n or config.cluster.n_max)
