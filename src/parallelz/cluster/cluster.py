@@ -85,7 +85,11 @@ def awaited(
 
 
 class _OfControl(Generic[R]):
-    """An attribute of `Cluster` that its control keeps under the same name."""
+    """A descriptor that forwards an attribute of `Cluster` to the cluster's control object.
+
+    For example, ``cluster.n`` reads and sets ``cluster._control.n``. The control object is the
+    `LocalControl` or `RemoteControl` that starts and stops the processes.
+    """
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -534,7 +538,10 @@ class Cluster:
         return self._control.start_engines(n, engine_set_id, engines, launcher_options, changes)
 
     def _warn_of_old_profile(self, *parts: str) -> None:
-        """Warn if only ipyparallel's configuration says where these parts should start."""
+        """Warn if the profile chooses a launcher only in ipyparallel's files, which we ignore.
+
+        `parts` names what is about to start: "engines", "controller", or both.
+        """
         if not isinstance(self._control, LocalControl):
             return  # the profile is on another host
         chosen = self._control.config.sections.get("Cluster", {})

@@ -17,7 +17,11 @@ if TYPE_CHECKING:
 
 
 def config_of(cluster: Cluster) -> ClusterConfig | None:
-    """Return the complete configuration; None with ``host=``, because that host has it."""
+    """Return a cluster's complete configuration.
+
+    Return None for a cluster that was created with ``host=``, because its configuration is on
+    that host.
+    """
     control = cluster._control
     return control.config if isinstance(control, LocalControl) else None
 
@@ -38,7 +42,11 @@ def start_in_profile(cluster: Cluster) -> None:
 
 
 def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: object) -> None:
-    """Set how a cluster without ``host=`` forks, and fields of its `EngineOptions`."""
+    """Configure the processes of a cluster that runs on this host, before it starts.
+
+    `fork`, if given, starts them as forks of this program instead of as new programs. `options`
+    replace fields of the cluster's `EngineOptions`.
+    """
     control = cluster._control
     assert isinstance(control, LocalControl)
     control.fork = fork or control.fork
@@ -46,7 +54,11 @@ def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: obj
 
 
 def missing_hosts(cluster: Cluster) -> str:
-    """Return which hosts have failed or are silent; "" with ``host=``, where only it knows."""
+    """Return a text that names the hosts whose engines have failed or have not answered yet.
+
+    The text is empty if there are none. It is also empty for a cluster that was created with
+    ``host=``, because only that host knows about its engines.
+    """
     control = cluster._control
     sets = control.engine_sets().values() if isinstance(control, LocalControl) else ()
     causes = [each.shortfall() for each in sets]
@@ -55,7 +67,10 @@ def missing_hosts(cluster: Cluster) -> str:
 
 
 def wait_briefly(cluster: Cluster, client: Client, n: int, timeout_s: float) -> None:
-    """Do as `Cluster.wait_for_engines_sync`, but return at the timeout; with ``host=``, now."""
+    """Wait up to `timeout_s` until the client sees `n` engines; a timeout is not an error.
+
+    For a cluster that was created with ``host=``, return at once.
+    """
     if isinstance(cluster._control, LocalControl):
         with suppress(TimeoutError):
             cluster._control.wait_for_engines(client, n, timeout_s)

@@ -117,14 +117,19 @@ class LocalControl:
         self._engine_sets = EngineSets(self._changing_facts)
 
     def attach(self, facts: ClusterFacts) -> None:
-        """Take up a cluster that another process has started."""
+        """Take control of a running cluster that another process has started.
+
+        `facts` is the content of its cluster file, which lists its processes.
+        """
         self.socket_dir = facts.socket_dir
         self._attach_others(facts)
 
     def take_over(self, facts: ClusterFacts, first_count: int | None) -> None:
-        """Replace the controller and jobs from now on, because their starter was killed.
+        """Take over the supervision of a cluster, because the process that started it is gone.
 
-        `first_count` is the number of engines of `start_cluster`, if that was called.
+        From now on, this process restarts a dead controller and replaces batch jobs that end.
+        `facts` is the content of the cluster file. `first_count` is the number of engines that
+        `start_cluster` has started, or None if it was not called.
         """
         self.attach(facts)
         self._fit_heartbeat(first_count)
@@ -188,7 +193,7 @@ class LocalControl:
         return {} if facts is None else dict(msgspec.to_builtins(facts))
 
     def where(self) -> str:
-        """Return the arguments that select its profile, for messages."""
+        """Return the argument that selects the cluster's profile, as text for messages."""
         return settings.profile_argument(self.profile_dir)
 
     # -- clients -------------------------------------------------------------------------------
@@ -205,7 +210,11 @@ class LocalControl:
         self.connections = [*still_open, client.connection]
 
     def all_connections(self) -> list[Connection]:
-        """Return `connections`, with those of the object that has started the same cluster."""
+        """Return the connections of all clients that this process has created for the cluster.
+
+        If another `LocalControl` in this process has started the cluster, its clients are
+        included.
+        """
         same = {self, _started.get(self.socket_dir, self)}
         return [connection for each in same for connection in each.connections]
 
@@ -440,9 +449,10 @@ class LocalControl:
             streams.write("stderr", text)
 
     def _announce_stop(self) -> LaunchedFacts | None:
-        """Prevent restarts of the controller, and more engines.
+        """Mark the cluster as stopping, so that nobody restarts the controller or adds engines.
 
-        Return the process that would restart the controller.
+        Return the cluster file's entry for the watcher, the process that would restart the
+        controller. Return None if there is no watcher.
         """
         watcher: LaunchedFacts | None = None
         # The cluster was stopped, or the disk is full; the file will be removed soon.
@@ -464,7 +474,7 @@ class LocalControl:
             )
 
     def _sample_set(self) -> EngineSet:
-        """Return a set like those that the cluster adds, which is never started."""
+        """Return an unstarted set of one engine with the cluster's options, to check those."""
         config = self.config
         return engine_launcher(config.cluster.engines)(
             self._place(), 1, options=config.engine, launcher_options=config.engine_launcher
@@ -516,7 +526,11 @@ class LocalControl:
         )
 
     def _facts(self) -> ClusterFacts | None:
-        """Return the facts of this cluster, but not those of a later one with the same id."""
+        """Return the content of the cluster file; None if it is gone or is another cluster's.
+
+        The file belongs to another cluster if this one was stopped and a later one has taken
+        its id.
+        """
         facts = cluster_file.read(settings.cluster_file(self.profile_dir, self.cluster_id))
         return facts if facts is not None and facts.socket_dir == self.socket_dir else None
 
@@ -533,7 +547,10 @@ class LocalControl:
             self._controller = launcher.from_facts(launched, self._place())
 
     def _attach_others(self, facts: ClusterFacts | None = None) -> None:
-        """Take up the processes that others have started, by default from the cluster file."""
+        """Create launchers for the controller and engines that other processes have started.
+
+        `facts` lists those processes. By default, it is read from the cluster file.
+        """
         if (facts := facts or self._facts()) is not None:
             self._attach_controller(facts)
             self._engine_sets.attach(facts, self._place())

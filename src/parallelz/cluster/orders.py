@@ -11,7 +11,10 @@ from parallelz.transport.login.calls import Reply
 
 
 class Order(msgspec.Struct, frozen=True):
-    """Which cluster a new watcher is for."""
+    """The first message to a new watcher, which says which cluster it must start or control.
+
+    The watcher is the process that runs a ``Cluster(host=...)`` on that host.
+    """
 
     arguments: dict[str, Any]  # of `Cluster`
     attaches: bool = False  # whether the cluster is running already
@@ -21,7 +24,11 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A call of a method. It is sent until its reply comes, and runs once."""
+    """A request that the watcher on the other host call a method for the cluster.
+
+    The caller repeats the request until it gets the reply. The watcher recognizes the
+    repetitions by `id`, so the method runs only once.
+    """
 
     id: str
     method: str
@@ -29,7 +36,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Launched(msgspec.Struct, frozen=True):
-    """A snapshot of a launcher on another host, whose attributes it has."""
+    """A snapshot of a launcher on another host, with the same attribute names as `Launcher`."""
 
     name: str
     state: LaunchState

@@ -38,12 +38,21 @@ def stop_through_controller(facts: ClusterFacts) -> None:
 
 
 def find_for_visit(encoded_order: bytes) -> str:
-    """In the agent, return the `socket_dir` of a cluster whose controller is reachable."""
+    """Return the `socket_dir`, which identifies a cluster that runs on another login node.
+
+    This runs at the far end of the SSH login for ``host=``. `encoded_order` is an `Order` in
+    msgpack, which names the cluster. Raise OnAnotherNode if this node cannot reach the
+    controller.
+    """
     return _reachable_facts(encoded_order).socket_dir
 
 
 def stop_for_visit(encoded_order: bytes) -> None:
-    """In the agent, stop a cluster unless it has ended."""
+    """Stop a cluster on another login node by asking its controller, unless it has ended.
+
+    This runs at the far end of the SSH login for ``host=``. `encoded_order` is an `Order` in
+    msgpack, which names the cluster.
+    """
     with contextlib.suppress(NoCluster):
         stop_through_controller(_reachable_facts(encoded_order))
 

@@ -36,7 +36,10 @@ _OTHER_NODES = "parallelz.cluster.other_nodes"
 
 
 class RemoteControl:
-    """Has the methods and attributes of `LocalControl`, and calls those of the watcher's.
+    """Controls a cluster on another host, with the same interface as `LocalControl`.
+
+    It forwards the calls over SSH to the watcher, the process that runs the cluster on that
+    host.
 
     Parameters
     ----------
@@ -66,7 +69,7 @@ class RemoteControl:
         self._address = ""  # of the watcher; "": it is on another node
 
     def attach(self) -> None:
-        """Take up a running cluster."""
+        """Take control of a cluster that is already running on the other host."""
         # A running watcher has the configuration of the start, and does not read ours.
         given = read_configuration(None, given=self._arguments["config"] or {})
         self._assigned_timeout_s = given.get("Cluster", {}).get("engine_timeout")
@@ -83,12 +86,18 @@ class RemoteControl:
 
     @property
     def socket_dir(self) -> str:
-        """Identifies this run of the cluster; "" if it is not known to be running."""
+        """The cluster's socket directory, which distinguishes it from others with the same id.
+
+        It is "" if the cluster is not known to be running.
+        """
         return self._state.socket_dir
 
     @property
     def engine_timeout(self) -> float:
-        """What the user has assigned, or else the option as the other host knows it."""
+        """How many seconds to wait for the controller and the engines to become ready.
+
+        A value that the user has assigned overrides the configuration on the other host.
+        """
         assigned_s = self._assigned_timeout_s
         return self._configured_timeout_s if assigned_s is None else assigned_s
 
@@ -145,7 +154,7 @@ class RemoteControl:
         self.connections = [*still_open, client.connection]
 
     def all_connections(self) -> list[Connection]:
-        """Return `connections`."""
+        """Return the connections of the clients that were created for this cluster."""
         return self.connections
 
     # -- starting ------------------------------------------------------------------------------
@@ -163,12 +172,19 @@ class RemoteControl:
         return str(self._call("start_engines", *arguments))
 
     def wait_for_engines(self, client: Client, n: int) -> None:
-        """Wait until the watcher, which knows why engines fail, and the client see `n`."""
+        """Wait until `n` engines have joined the cluster, and the client knows of them.
+
+        The process that runs the cluster on the other host waits first, because it can say why
+        engines fail.
+        """
         self._call("wait_for_engines", n, self._assigned_timeout_s)
         client.wait_for_engines(n, timeout=self.engine_timeout, interactive=False)
 
     def mark_watcher(self, log: Path) -> None:
-        """Refuse, because the cluster has its watcher."""
+        """Raise ClusterError, because this process cannot be the watcher of a remote cluster.
+
+        The watcher, which restarts a dead controller, already runs on the cluster's host.
+        """
         raise ClusterError(f"the watcher of this cluster runs on {self._site.host}")
 
     # -- stopping and changing -----------------------------------------------------------------

@@ -29,13 +29,18 @@ def start_standby(socket_dir: str) -> subprocess.Popen[bytes]:
 
 
 def dismiss(standby: subprocess.Popen[bytes]) -> None:
-    """End a standby, because its cluster has stopped."""
+    """Kill the process from `start_standby`, because its cluster needs no new watcher."""
     with standby:
         standby.kill()
 
 
 def main(socket_dir: str, pid: str, started: str) -> None:
-    """Do what the next visit would. Errors go to the watcher's log."""
+    """Wait until the process `pid` has exited, and then start a new watcher for its cluster.
+
+    The watcher is the process that restarts the controller and replaces jobs. `socket_dir`
+    identifies the cluster, and `started` is the start time of the process `pid`. Errors go to
+    the watcher's log.
+    """
     if is_alive(int(pid), started):  # its pipe closes first
         wait_for_end(int(pid), started)
     if (order := stored_order(socket_dir)) is not None:

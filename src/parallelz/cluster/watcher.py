@@ -97,7 +97,11 @@ class Watcher:
             self._publish_address()
 
     def run(self) -> None:
-        """Serve, and stop the cluster at the end unless this is only a visit."""
+        """Serve requests until the cluster ends or is abandoned, and then stop its processes.
+
+        A watcher that has only attached to the cluster of another process leaves that cluster
+        running.
+        """
         in_thread(self._accept)
         try:
             while self._is_needed():

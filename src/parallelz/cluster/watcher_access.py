@@ -30,7 +30,11 @@ ORDER_FILE = "watcher-order"  # beside it, for a successor
 
 
 def open_watcher(encoded_order: bytes) -> bytes:
-    """Return a `Reply` with the address of a watcher. One that is not used exits by itself."""
+    """Find or start the watcher, the process that runs a cluster for a remote program.
+
+    `encoded_order` is an `Order` in msgpack, which names the cluster. Return an encoded `Reply`
+    with the address of the watcher's socket. A watcher that nobody uses exits by itself.
+    """
     order = msgspec.msgpack.decode(encoded_order, type=Order)
     if not order.attaches:
         return _start_watcher(order)
@@ -50,7 +54,11 @@ def open_watcher(encoded_order: bytes) -> bytes:
 
 
 def store_order(arguments: Mapping[str, Any], socket_dir: str, first_count: int | None) -> None:
-    """Tell a successor how to take over the running cluster that has these arguments."""
+    """Write the file from which a new watcher learns how to take over a running cluster.
+
+    `arguments` are those of `Cluster`, `socket_dir` is the cluster's directory, which gets the
+    file, and `first_count` is how many engines `start_cluster` has started.
+    """
     order = Order(
         dict(arguments),
         attaches=True,
@@ -62,7 +70,10 @@ def store_order(arguments: Mapping[str, Any], socket_dir: str, first_count: int 
 
 
 def stored_order(socket_dir: str) -> Order | None:
-    """Return the order for the successor of a cluster's watcher, if there is one."""
+    """Return the `Order` that `store_order` has left in a cluster's directory, or None.
+
+    It tells a new watcher process how to take over the cluster.
+    """
     with contextlib.suppress(FileNotFoundError):
         if is_private(Path(socket_dir)):
             return msgspec.msgpack.decode(Path(socket_dir, ORDER_FILE).read_bytes(), type=Order)
@@ -95,7 +106,10 @@ def ask_watcher(address: str, request: bytes) -> bytes | None:
 
 
 def running_facts(order: Order) -> cluster_file.ClusterFacts:
-    """Return the facts of the cluster that is meant, which must be running on this node."""
+    """Return the content of the cluster file of the cluster that `order` names.
+
+    Raise NoCluster if the cluster has ended, and OnAnotherNode if it runs on another node.
+    """
     facts = facts_on_any_node(order)
     if not facts.is_local:
         raise on_another_node(facts.host)
@@ -103,7 +117,10 @@ def running_facts(order: Order) -> cluster_file.ClusterFacts:
 
 
 def facts_on_any_node(order: Order) -> cluster_file.ClusterFacts:
-    """Return the facts of the cluster that is meant; raise NoCluster if it has ended."""
+    """Return the content of the cluster file of the cluster that `order` names.
+
+    The cluster may run on any node that shares the profile. Raise NoCluster if it has ended.
+    """
     directory = settings.profile_dir(order.arguments["profile"], order.arguments["profile_dir"])
     path = settings.cluster_file(directory, order.arguments["cluster_id"] or "")
     facts = cluster_file.read_if_running(path)

@@ -87,7 +87,11 @@ class Autoscaler:
         self._thread.start()
 
     def stop(self) -> None:
-        """Change nothing more. Engines that are being started are in `engine_sets` then."""
+        """Stop scaling, and wait for the thread to end.
+
+        If the thread is just starting engines, it finishes that first, so the caller can then
+        find and stop them.
+        """
         self._is_over.set()
         self._thread.join()
 
@@ -124,7 +128,10 @@ class Autoscaler:
                     raise
 
     def _await_engines(self, overview: Overview, now_s: float) -> None:
-        """Find out why no engine has joined, if they have had enough time outside the queue."""
+        """Log why no engine has joined, once the engines have had enough time to start.
+
+        Time that their jobs spend in the queue of a batch system does not count.
+        """
         sets = self._engine_sets
         if any(each.is_queued or each.is_pending for each in sets.by_id().values()):
             self._expected_by_s = now_s + settings.START_TIMEOUT_S
@@ -147,7 +154,10 @@ class Autoscaler:
             self._sample.queue.hurry()
 
     def _is_growing(self, count: int, now_s: float) -> bool:
-        """Return whether engines that were started may still join."""
+        """Return whether engines that were started earlier may still join the cluster.
+
+        `count` is the number of engines that the cluster has now.
+        """
         if self._engine_sets.replaceable() and not self._engine_sets.has_running:
             return False  # the first jobs have ended
         if self._is_unheard and self._engine_sets.has_running:
@@ -214,7 +224,10 @@ class Autoscaler:
             logger.warning("! no more jobs are submitted, because %s", self._why_given_up)
 
     def _count_refusal(self, refusal: Exception) -> None:
-        """Count a refused job of a cluster without engines, unless the system is down."""
+        """Count a failed attempt to start engines, towards the limit at which scaling gives up.
+
+        A refused batch job does not count while the batch system does not answer at all.
+        """
         from parallelz.launch.batch.engines import JobEngines
 
         if not isinstance(self._sample, JobEngines):

@@ -48,7 +48,11 @@ class JobReplacer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Submit nothing more. A job that is being submitted is in its set afterwards."""
+        """Stop replacing jobs, and wait for the thread to end.
+
+        If the thread is just submitting a job, it finishes that first, so that stopping the
+        engines also cancels this job.
+        """
         self._is_over.set()
         self._thread.join()
 
@@ -138,7 +142,12 @@ def finished_count(overview: Overview) -> int:
 def abandon_tasks(
     client: Client, cause: str, lost: Offer | None = None, expected: Sequence[Offer] = ()
 ) -> None:
-    """End the tasks that no future engine can run; see `AbandonTasks`."""
+    """Ask the controller to fail the waiting tasks that no future engine can run.
+
+    `cause` goes into their error. `lost` has the labels and resources of the engines that will
+    not come back, and `expected` has those of the engines that may still join. See
+    `AbandonTasks`.
+    """
     client.connection.ask(
         lambda number: AbandonTasks(number, cause, lost, [*expected]), is_read=False
     )

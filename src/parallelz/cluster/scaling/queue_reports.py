@@ -15,7 +15,7 @@ REFRESH_PERIOD_S = 60.0  # some systems need a command for each job's reason
 
 
 class QueueReporter:
-    """Reports on the jobs of one cluster, in the thread that monitors them."""
+    """Tells the controller why the batch jobs of a cluster are still waiting in the queue."""
 
     def __init__(self, engine_sets: EngineSets) -> None:
         self._sets = engine_sets

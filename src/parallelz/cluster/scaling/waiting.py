@@ -36,9 +36,10 @@ def wait_for_engines(
     *,
     counts_queue: bool,
 ) -> None:
-    """Wait until `n` engines have joined; see `Cluster.wait_for_engines_sync`.
+    """Wait until `n` engines have joined; raise ClusterError if a launcher fails first.
 
-    Without `counts_queue`, the timeout begins when no job is queued any more.
+    Raise TimeoutError after `timeout_s`. If `counts_queue` is False, time that jobs spend in
+    the queue of a batch system does not count.
     """
     # The controller of another process may be replaced, which cannot be known here.
     own = [] if controller is None or controller.is_attached else [controller]
@@ -70,7 +71,11 @@ def wait_for_engines(
 def wait_for_changes(
     client: Client | None, timeout_s: float, new_id: int | None = None
 ) -> None:
-    """Wait until a client, if it is open, knows which engines have left, and a new engine."""
+    """Wait until a client knows that stopped engines have left, and that `new_id` has joined.
+
+    `new_id` is the id of a new engine, or None if none is expected. Do nothing if the client is
+    None or closed.
+    """
     if client is not None and not client.connection.is_closed:
         ledger, wait = client.connection.ledger, client.connection.wait
         # `engines` is a new dict after each change.
