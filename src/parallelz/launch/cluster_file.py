@@ -120,7 +120,7 @@ class ClusterFacts(msgspec.Struct):
 
     @property
     def is_local(self) -> bool:
-        """Whether its processes run on this host, or did so before a reboot."""
+        """Whether the cluster's processes run on this host, or did so before a reboot."""
         if self.host_id == host_id():
             return True
         # Containers, and hosts that are all called localhost, have equal names.
@@ -128,7 +128,11 @@ class ClusterFacts(msgspec.Struct):
 
     @property
     def is_locked(self) -> bool | None:
-        """Whether a process on any host holds its life lock; None if this host cannot tell."""
+        """Whether a process on any host holds the cluster's life lock; None if that is unknown.
+
+        The life lock is a file lock that the cluster's processes hold while they exist. It
+        shows other hosts that the cluster is alive.
+        """
         if not self.life_lock:
             return None
         return file_locks.is_held(_life_lock_file(Path(self.profile_dir), self.life_lock))
@@ -309,7 +313,9 @@ def establish_one(
     may_rename: bool,
     writes_files: bool = True,
 ) -> tuple[str, str]:
-    """Do the same as `establish`, perhaps with another id; return the id and the directory.
+    """Create the files of a new cluster, and return its id and its socket directory.
+
+    This calls `establish`, which describes the other parameters.
 
     Parameters
     ----------
@@ -380,7 +386,10 @@ def no_cluster(path: Path) -> NoCluster:
 
 
 def other_clusters(path: Path) -> str:
-    """Return a sentence that names the running clusters beside the one of this file, or ""."""
+    """Return a sentence that names the other running clusters of a profile, or "" if none.
+
+    `path` is the cluster file of the cluster to leave out.
+    """
     ids = set()
     for other in set(path.parent.glob("cluster*.json")) - {path}:
         with contextlib.suppress(ClusterError):  # `ipclusterz list` reports invalid files
@@ -513,7 +522,11 @@ def _life_lock_file(profile_dir: Path, name: str) -> Path:
 
 
 def _hold_life_lock(profile_dir: Path, name: str, socket_dir: str) -> bool:
-    """Hold a life lock until `release`; return whether other hosts can see it."""
+    """Lock the file that shows other hosts that a cluster is alive, until `release`.
+
+    `name` selects the file, and `socket_dir` identifies the cluster. Return whether other hosts
+    can see the lock.
+    """
     path = _life_lock_file(profile_dir, name)
     if socket_dir in _life_locks and _life_locks[socket_dir][0] == path:
         return True
@@ -527,7 +540,7 @@ def _hold_life_lock(profile_dir: Path, name: str, socket_dir: str) -> bool:
 
 
 def _drop_life_lock(socket_dir: str) -> None:
-    """Close and remove this process's life lock of a cluster that has ended."""
+    """Release and remove the lock file by which this process showed that a cluster is alive."""
     if (held := _life_locks.pop(socket_dir, None)) is not None:
         path, descriptor = held
         os.close(descriptor)
@@ -581,7 +594,9 @@ def claim(
 
 @contextlib.contextmanager
 def changing(profile_dir: Path, cluster_id: str, *, socket_dir: str) -> Iterator[ClusterFacts]:
-    """Change the facts of a cluster in a block. If the block raises, nothing is written.
+    """Lock the cluster file, yield its content, and write back what the block has changed.
+
+    If the block raises an exception, nothing is written.
 
     Raises
     ------
@@ -604,9 +619,10 @@ def changing(profile_dir: Path, cluster_id: str, *, socket_dir: str) -> Iterator
 def release(
     profile_dir: Path, cluster_id: str, *, socket_dir: str, owner_pid: int | None = None
 ) -> None:
-    """Remove the files of a cluster that has ended, unless another one owns them now.
+    """Remove the files of a cluster that has ended, unless a later cluster owns them now.
 
-    The arguments identify it as in `ClusterFacts.is_that_of`.
+    The cluster file must name `socket_dir`. If `owner_pid` is given, the file must not name
+    another process as its owner.
     """
     with contextlib.suppress(FileNotFoundError), locked(profile_dir, cluster_id):
         facts = read(settings.cluster_file(profile_dir, cluster_id))

@@ -111,7 +111,7 @@ class EngineSets:
         return set_id
 
     def launch_again(self, place: LaunchContext, stopped: Mapping[str, EngineSet]) -> None:
-        """Start sets that are like these, under the same ids."""
+        """Start new sets of engines with the ids, sizes and options of the `stopped` ones."""
         for set_id, engines in stopped.items():
             self.launch(
                 place,
@@ -169,7 +169,10 @@ class EngineSets:
         return self.by_id().items() <= dict(self._own).items()
 
     def ended_of_others(self) -> list[EngineSet]:
-        """Return the ended sets of other processes, if this one has started engines itself."""
+        """Return the sets of engines that other processes have started and that have ended.
+
+        Return an empty list if this process has started no engines itself.
+        """
         own = [*dict(self._own).values()]
         ended = (each for each in self.by_id().values() if each.state == "after")
         return [each for each in ended if each not in own] if own else []
@@ -189,7 +192,12 @@ class EngineSets:
         }
 
     def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Call `EngineSet.resubmit` of a set, and note its new jobs in the cluster file."""
+        """Replace the ended batch jobs of a set, and record the new jobs in the cluster file.
+
+        Return False if the batch system has refused one. `finished_count` is how many tasks the
+        cluster has finished, and `is_last_chance` says that it has no other engines or jobs.
+        Both decide whether an attempt counts towards `resubmit_limit`.
+        """
         with self._changing_facts() as facts:
             engines = self._sets.get(set_id)
             if facts.is_stopping or engines is None:
@@ -280,7 +288,10 @@ def check_request(
     launcher: str,
     launcher_options: Mapping[str, Any],
 ) -> None:
-    """Raise ClusterError if such a set cannot start. Only supervisors can check other hosts."""
+    """Raise ClusterError if a set of `engine_count` engines with these options cannot start.
+
+    The resources of other hosts are not checked, because only the processes there can see them.
+    """
     # A launcher checks its options when it is created, and does nothing else yet.
     engine_launcher(launcher)(
         place, engine_count, set_id="1", options=options, launcher_options=launcher_options

@@ -16,7 +16,11 @@ _RANK_COUNTS = ("SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
 
 
 def mention_idle_nodes() -> None:
-    """Warn once, unless this is a task or a rank, whose peers may use the other nodes."""
+    """Warn once if the Slurm job has several nodes, but all engines will run on this one.
+
+    There is no warning inside a task or an MPI rank, because other tasks or ranks may use the
+    other nodes.
+    """
     node_count = os.environ.get("SLURM_JOB_NUM_NODES") or "1"
     is_rank = any(os.environ.get(name, "1") != "1" for name in _RANK_COUNTS)
     if node_count != "1" and not is_rank and TASK_CLUSTER_VARIABLE not in os.environ:

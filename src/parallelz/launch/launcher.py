@@ -133,7 +133,7 @@ class Launcher(ABC):
 
     @classmethod
     def check_system(cls) -> None:
-        """Raise ClusterError if it cannot work on this operating system."""
+        """Raise ClusterError if this launcher cannot work on this operating system."""
         if cls.name != "local" and not IS_POSIX:
             raise ClusterError(not_on_windows(f"the launcher {cls.name}"))
 
@@ -162,7 +162,7 @@ class Launcher(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Start it without waiting until it is ready.
+        """Start the controller or the engines, without waiting until they are ready.
 
         Raises
         ------
@@ -186,7 +186,10 @@ class Launcher(ABC):
         return self.state != "running"
 
     def on_stop(self, callback: Callable[[], object]) -> None:
-        """Call `callback` after its end: in another thread, or now if it has ended."""
+        """Call `callback` in another thread when the launched processes have ended.
+
+        If they have ended already, call it now.
+        """
         self._ended.add_done_callback(lambda _: callback())
 
     @abstractmethod
@@ -195,15 +198,15 @@ class Launcher(ABC):
 
     @abstractmethod
     def terminate(self) -> None:
-        """Ask it to end without waiting. Asking again has no further effect."""
+        """Ask the launched processes to exit, without waiting. A second call does nothing."""
 
     @abstractmethod
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask it to end and wait; after `grace_s`, kill it."""
+        """Ask the launched processes to exit, and wait; kill them after `grace_s` seconds."""
 
     @abstractmethod
     def explain_end(self) -> str:
-        """Describe how it ended, with the end of its log, for an error message."""
+        """Return how the launched processes ended, with the end of their log, for an error."""
 
     @property
     def is_queued(self) -> bool:
@@ -233,7 +236,10 @@ class Launcher(ABC):
 
     @abstractmethod
     def _attach(self, facts: LaunchedFacts) -> None:
-        """Follow what another process has started, even if it has ended."""
+        """Start monitoring the processes or jobs in `facts`, which another process has started.
+
+        They may have ended already.
+        """
 
     def _has_started(self) -> bool:
         return self.pid != 0
@@ -281,22 +287,26 @@ class LaunchedController(Launcher):
         return controller
 
     def adopted(self, options: ControllerOptions, changing_facts: ChangingFacts) -> Self:
-        """Return a launcher that restarts this attached controller, unless its job does."""
+        """Return a launcher with which this process restarts another process's controller.
+
+        This default returns the launcher itself, which suits a controller whose batch job
+        restarts it.
+        """
         return self
 
     @property
     def is_attached(self) -> bool:
-        """Whether another process started it."""
+        """Whether another process has started this controller."""
         return self.state != "before" and self._changing_facts is None
 
     @property
     @abstractmethod
     def has_failed(self) -> bool:
-        """Whether it died unexpectedly and was not restarted."""
+        """Whether the controller has died unexpectedly and was not restarted."""
 
     @abstractmethod
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait until it listens.
+        """Wait until the controller listens for connections.
 
         Raises
         ------
@@ -352,7 +362,10 @@ class EngineSet(Launcher):
         return msgspec.structs.replace(super().to_facts(), n=self.n, options=self.options)
 
     def adopt(self) -> None:
-        """Allow `resubmit` after `from_facts`, because the process that could do so is gone."""
+        """Take over these engines from the process that started them, because it is gone.
+
+        Afterwards, `resubmit` can replace their batch jobs.
+        """
 
     @property
     def may_resubmit(self) -> bool:
@@ -379,7 +392,7 @@ def engine_launcher(name: str) -> type[EngineSet]:
 
 
 def controller_launcher(name: str) -> type[LaunchedController]:
-    """The same as `engine_launcher`, for controllers."""
+    """Return the class that launches a controller, for a short name such as ``slurm``."""
     launcher: type[LaunchedController] = pkgutil.resolve_name(
         CONTROLLER_LAUNCHERS[to_controller_launcher(name)]
     )
@@ -423,7 +436,7 @@ def launcher_row(part: str, launcher: Launcher) -> dict[str, object]:
 
 
 def describe_code(returncode: int) -> str:
-    """Describe an exit code, to follow the name of a process.
+    """Return a phrase that describes an exit code, to put after the name of a process.
 
     >>> describe_code(-9)
     'was killed by signal 9 (SIGKILL)'

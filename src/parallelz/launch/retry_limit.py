@@ -18,9 +18,11 @@ class Attempts:
     def note_end(
         self, finished_count: int, *, has_failed: bool, since: int | None = None
     ) -> None:
-        """Count a job that has ended, given how many tasks the cluster has finished so far.
+        """Record that a batch job has ended, and count it as wasted if it has achieved nothing.
 
-        If jobs run side by side, `since` is that number at the submission of this one.
+        A job is wasted if it `has_failed`, or if the cluster has finished no task meanwhile.
+        `finished_count` is how many tasks the cluster has finished so far. `since` is that
+        number at the job's submission, and by default that at the previous call.
         """
         since = self._finished_count if since is None else since
         # Not "more": a controller that is restarted counts from 0.

@@ -69,7 +69,11 @@ def is_reachable(facts: cluster_file.ClusterFacts) -> bool:
 
 
 def on_another_node(node: str) -> OnAnotherNode:
-    """Return the error for a site whose name stands for several login nodes."""
+    """Return the error for an SSH login that has reached another node than the cluster's.
+
+    That happens if one host name stands for several login nodes. `node` is the one on which the
+    cluster runs.
+    """
     return OnAnotherNode(
         f"the cluster runs on the node {node}, but this login has led to"
         f" {socket.gethostname()}. Pass the name of {node} as host. If ssh cannot reach it"
@@ -86,7 +90,11 @@ def _running(profile: str, profile_dir: str, cluster_id: str) -> ConnectionInfo 
 
 
 def _connect(info: ConnectionInfo) -> socket.socket:
-    """Connect by TCP if the controller offers that, because then the client uses its keys."""
+    """Return a socket that is connected to the controller.
+
+    Prefer TCP to the Unix socket, because a client uses its encryption keys if the controller
+    offers TCP.
+    """
     addresses = [Listening.of(url) for url in info.tcp_urls]
     if not is_this_host(info.host_id):
         for address in addresses:

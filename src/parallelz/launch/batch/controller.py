@@ -55,14 +55,18 @@ class ControllerInJob(LaunchedController, BatchJobs):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it ended unexpectedly."""
+        """Whether the controller's job has ended although nobody has asked it to."""
         is_meant = self.is_stopping or self.poll() in ENDS_WHEN_ASKED
         return self._ended.done() and not is_meant
 
     # -- starting --------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Submit the job; see `BatchJobs.start`."""
+        """Submit the controller's job, without waiting until it starts.
+
+        If the cluster must end with this process, also start a thread that sends heartbeats to
+        the job.
+        """
         super().start()
         if self._place.parent_pid is not None:
             self._send_heartbeat()
@@ -88,7 +92,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
         return chosen_variables(os.environ, names) | self._config.environment
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait until it listens, and can be reached from here.
+        """Wait until the controller listens, and can be reached from this host.
 
         Raises
         ------

@@ -88,7 +88,7 @@ class JobController(LocalController):
 
 
 def facts_of(place: LaunchContext) -> ClusterFacts:
-    """Return the facts of the cluster that this job belongs to.
+    """Return the content of the cluster file of the cluster that this job belongs to.
 
     Raises
     ------
@@ -158,7 +158,11 @@ def serve(
 
 
 def _for_this_pod(given: ClusterSecrets) -> ClusterSecrets:
-    """Listen on IPv6, too, if this pod uses it. The launcher could not know that."""
+    """Return the secrets with IPv6 listening addresses, if this Kubernetes pod uses IPv6.
+
+    The launcher, which has chosen the addresses in `given` outside the pod, could not know
+    that.
+    """
     if ":" not in os.environ.get("KUBERNETES_SERVICE_HOST", ""):
         return given
     urls = [url.replace("tcp://0.0.0.0:", "tcp://[::]:") for url in given.bind_urls]

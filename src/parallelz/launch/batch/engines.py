@@ -133,11 +133,15 @@ class BatchJobs(Launcher):
     # -- starting and ending ---------------------------------------------------------------
 
     def _scripts(self, variables: Path | None = None) -> list[str]:
-        """Return the scripts to submit, which read their variables from this file."""
+        """Return one script for each job to submit.
+
+        `variables` is the file from which the scripts load private environment variables, or
+        None if there are none.
+        """
         raise NotImplementedError
 
     def _private_variables(self) -> dict[str, str]:
-        """Return the variables that are for the jobs only."""
+        """Return the environment variables that the jobs need and other users must not see."""
         raise NotImplementedError
 
     def start(self) -> None:
@@ -169,7 +173,7 @@ class BatchJobs(Launcher):
         self._follow(job_ids)
 
     def check_start(self) -> None:
-        """Raise the errors of `start` that show without submitting a job."""
+        """Check, without submitting a job, that `start` can work; raise ClusterError if not."""
         check_variables(self._private_variables())
         scripts = self._scripts()
         self.queue.check_program()
@@ -281,7 +285,11 @@ class BatchJobs(Launcher):
         self.queue.hurry()
 
     def _check_ids(self, job_ids: list[str]) -> None:
-        """Raise ClusterError if the ids from another process name different jobs here."""
+        """Raise ClusterError if these job ids belong to other jobs on this host.
+
+        That can happen if another process has submitted the jobs, and each submit host numbers
+        its own jobs, as in HTCondor.
+        """
         template: str = getattr(self._config, "template", "")  # its job may not name our files
         if self._planned or template or not self.system.numbers_by_host:
             return
@@ -336,7 +344,7 @@ class BatchJobs(Launcher):
 
     @property
     def is_pending(self) -> bool:
-        """Whether it has jobs, and all of them are queued or held."""
+        """Whether this launcher has unfinished jobs, and all of them are queued or held."""
         states = {job.state for job in self._jobs.copy().values()} - {"ended"}
         return bool(states) and states <= {"waiting", "held"}
 
@@ -387,7 +395,10 @@ class BatchJobs(Launcher):
 
 
 class _Slot(msgspec.Struct):
-    """A job of a set, and the attempts at its position, which its replacement inherits."""
+    """The state of one job in a set of engines, which passes to the job that replaces it.
+
+    It counts the failed attempts, so that a job which keeps failing is not submitted forever.
+    """
 
     attempts: Attempts = msgspec.field(default_factory=Attempts)
     submitted_s: float = msgspec.field(default_factory=time.monotonic)
@@ -427,7 +438,10 @@ class JobEngines(EngineSet, BatchJobs):
             self._slots = self._slots or [_Slot() for _ in self._jobs]
 
     def adopt(self) -> None:
-        """Replace the jobs of a process that is gone, also those that have ended already."""
+        """Take over the jobs of a process that is gone, so that this one can resubmit them.
+
+        This includes jobs that have ended already.
+        """
         paths = map(self._script_file, range(1, len(self._jobs) + 1))
         try:
             self._planned = [each.read_text("utf-8", "surrogateescape") for each in paths]
@@ -469,7 +483,11 @@ class JobEngines(EngineSet, BatchJobs):
         return ""
 
     def _was_out_of_time(self, job_id: str, age_s: float) -> bool:
-        """Return what the job has noted. A pod, or a job on a full disk, can note nothing."""
+        """Return whether a job has ended because it reached its time limit.
+
+        Such a job leaves a marker file. A pod, or a job on a full disk, cannot do so. Therefore
+        `age_s`, the time since the submission, is also compared with the walltime.
+        """
         directory = self._job_log(list(self._jobs).index(job_id) + 1).with_suffix("")
         with contextlib.suppress(OSError):
             # A listing, because NFS may remember that the file was missing.
@@ -624,7 +642,7 @@ class BatchEngines(JobEngines):
 
 
 def describe_job_end(job: Job) -> str:
-    """Describe how a job or a pod ended, to follow its name."""
+    """Return a phrase such as "ended with exit code 1", to put after a job's or pod's name."""
     how = "ended" if job.exit_code is None else describe_code(job.exit_code)
     return f"{how} ({job.why})" if job.why else how
 

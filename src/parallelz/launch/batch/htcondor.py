@@ -105,7 +105,7 @@ class HTCondor(BatchSystem):
         return ["condor_q", *job_ids, *_SHOW]
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command."""
+        """Parse the output of ``condor_q`` into the state of each job, by job id."""
         return {str(facts.cluster_id): _job(facts) for facts in _listed(output)}
 
     def end(self, output: str) -> Job | None:
@@ -147,7 +147,11 @@ def _job(facts: _Facts) -> Job:
 
 
 def _amount(wanted: Mapping[str, str], name: str) -> str:
-    """Return how much a job asks for, or the same name if that is an expression."""
+    """Return the number that a job requests under an attribute such as ``RequestMemory``.
+
+    `wanted` has the job's attributes. If the value is an expression and not a number, return
+    `name` itself.
+    """
     value = wanted.get(name, "")
     return value if value[:1].isdecimal() else name
 

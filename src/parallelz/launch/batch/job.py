@@ -133,7 +133,10 @@ def job_script(
     set_id: str,
     variables: Path | None = None,
 ) -> str:
-    """Return the script of a job of `n` engines; for `variables` see `script_of`.
+    """Return the script of a batch job that runs `n` engines.
+
+    `variables` is the file from which the script loads private environment variables, or None
+    if there are none.
 
     Raises
     ------
@@ -198,7 +201,11 @@ def request_of(options: JobOptions, name: str, log: Path, count: int) -> Request
 
 
 def _directory(chosen: str, place: LaunchContext) -> str:
-    """Return where a job works, whichever directory it is submitted from."""
+    """Return the working directory of a job, given the user's option `directory` as `chosen`.
+
+    A relative path starts at the cluster's working directory, so it does not matter from where
+    the job is submitted.
+    """
     if chosen.startswith(("/", "~")):
         return chosen
     return str(Path(place.working_directory() or Path.cwd(), chosen))

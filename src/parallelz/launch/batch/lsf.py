@@ -18,7 +18,7 @@ _STATES: dict[str, JobState] = {
 
 
 class LSF(BatchSystem):
-    """LSF. Its projects are the accounts."""
+    """The commands and directives of the batch system LSF, which calls accounts "projects"."""
 
     name = "lsf"
     prefix = "#BSUB"
@@ -63,7 +63,7 @@ class LSF(BatchSystem):
         return ["bjobs", "-a", "-noheader", "-o", columns, *job_ids]
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command."""
+        """Parse the output of ``bjobs`` into the state of each job, by job id."""
         found: dict[str, Job] = {}
         for line in output.splitlines():
             job_id, state, code, exit_reason, pend_reason = line.strip().split("|", 4)

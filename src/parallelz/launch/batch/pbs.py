@@ -26,7 +26,7 @@ _STATES: dict[str, JobState] = {
 
 
 class PBS(BatchSystem):
-    """PBS. A job is one chunk on one node.
+    """The commands and directives of the batch system PBS. Each job runs on one node.
 
     ``qsig`` cannot be used for engines, because it also signals the shell above the script.
     When that shell dies, PBS considers the job finished while its engines are still running.
@@ -64,7 +64,7 @@ class PBS(BatchSystem):
         return ["qstat", "-f", *job_ids]
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command."""
+        """Parse the output of ``qstat -f`` into the state of each job, by job id."""
         found: dict[str, Job] = {}
         # A value continues on the next line if that starts with a tab.
         blocks = re.split(r"(?m)^Job Id:\s*", output.replace("\n\t", ""))
@@ -76,7 +76,7 @@ class PBS(BatchSystem):
         return found
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of `show_end`, or None if unknown."""
+        """Parse from the output of ``qstat -x`` how a job ended; None if it does not say."""
         try:
             found = list(self.states(output).values())
         except (ValueError, KeyError):

@@ -57,7 +57,7 @@ class QueueError(ClusterError):
 
 
 class JobHolder(Protocol):
-    """A launcher that must know the states of its jobs."""
+    """The interface of a launcher to which `BatchQueue` reports the states of its jobs."""
 
     is_stopping: bool  # the jobs were cancelled
 

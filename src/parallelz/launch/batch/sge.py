@@ -30,7 +30,11 @@ class SGEControllerOptions(BatchControllerOptions, frozen=True):
 
 
 class SGE(BatchSystem):
-    """Cores are slots of a parallel environment, whose name differs from site to site."""
+    """The commands and directives of the batch system Grid Engine.
+
+    A job requests several cores as slots of a parallel environment, whose name differs from
+    site to site.
+    """
 
     name = "sge"
     prefix = "#$"
@@ -69,7 +73,7 @@ class SGE(BatchSystem):
         return ["qstat", "-u", user, "-s", "prs"]
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command."""
+        """Parse the output of ``qstat`` into the state of each job, by job id."""
         found: dict[str, Job] = {}
         lines = output.splitlines()
         if lines and not lines[0].startswith("job-ID"):
@@ -80,7 +84,7 @@ class SGE(BatchSystem):
         return found
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of `show_end`, or None if unknown."""
+        """Parse from the output of ``qacct`` how a job ended; None if it does not say."""
         facts = {
             name: value
             for name, _, value in (line.partition(" ") for line in output.splitlines())
@@ -92,7 +96,7 @@ class SGE(BatchSystem):
         return Job("ended", "" if failed == "0" else failed, int(code))
 
     def why(self, output: str) -> str:
-        """Return the reason from the output of `show_why`."""
+        """Return why a job is waiting, from the output of ``qstat -j``."""
         found = re.search(r"(?ms)^scheduling info:(.*?)(?=^\S|\Z)", output)
         lines = [line.strip() for line in (found[1] if found else "").splitlines()]
         errors = re.findall(r"(?m)^error reason.*?:\s*(.*)$", output)

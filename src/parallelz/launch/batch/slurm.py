@@ -124,7 +124,10 @@ class Slurm(BatchSystem):
         return _REMEDIES["PartitionConfig"] if _LARGER_THAN_A_NODE.search(refusal) else ""
 
     def overriding_variables(self, script: str) -> set[str]:
-        """Return the variables of the options in a script, because sbatch prefers these."""
+        """Return the environment variables that would override the directives of a job script.
+
+        For example, sbatch prefers ``SBATCH_TIMELIMIT`` to ``#SBATCH --time``.
+        """
         names = {"SBATCH_WAIT", "SBATCH_ARRAY_INX"}  # sbatch must submit one job, and return
         for line in re.findall(r"(?m)^#SBATCH(.*)$", script):
             for long, short in _OPTION.findall(line):
@@ -141,7 +144,7 @@ class Slurm(BatchSystem):
         return list(groups.values())
 
     def listed_id(self, job_id: str) -> str:
-        """Return the number of a job."""
+        """Return a job's id without the name of its cluster: ``77`` for ``77;gpu``."""
         return job_id.partition(";")[0]
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
@@ -156,7 +159,7 @@ class Slurm(BatchSystem):
         return ["squeue", "--noheader", *which, "--format=%i|%T|%r|%P"]
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command."""
+        """Parse the output of ``squeue`` into the state of each job, by job id."""
         found: dict[str, Job] = {}
         for line in output.splitlines():
             if line.startswith("CLUSTER: "):  # some versions print this despite --noheader
@@ -176,7 +179,10 @@ class Slurm(BatchSystem):
         return ["squeue", "--noheader", *which, "--sort=i", "--format=%i|%o"]
 
     def found(self, output: str, path: str) -> str:
-        """Return the id of the latest job with this script in that output, or ""."""
+        """Return the id of the latest job whose script is `path`, or "" if there is none.
+
+        `output` is what the command from `find_command` has printed.
+        """
         rows = (line.partition("|") for line in output.splitlines())
         return {script: job_id for job_id, _, script in rows}.get(path, "")
 
@@ -249,7 +255,7 @@ def _exit_code(state: str, told: str) -> int | None:
 
 
 def _bare(state: str) -> str:
-    """Return a state without more words, such as ``CANCELLED by 1000``."""
+    """Return the first word of a job's state: ``CANCELLED`` for ``CANCELLED by 1000``."""
     return state.split("+")[0].split(" ")[0]
 
 

@@ -48,7 +48,11 @@ class Request(NamedTuple):
     gpus: int = 0
 
     def options(self, **patterns: str) -> list[str]:
-        """Return the pattern of each field that is set, with its value in place of ``{}``."""
+        """Return a formatted directive for each named field of this request that is set.
+
+        For example, ``options(queue="-q {}")`` returns ``["-q long"]`` if `queue` is "long",
+        and ``[]`` if it is empty.
+        """
         values = self._asdict()
         return [text.format(values[name]) for name, text in patterns.items() if values[name]]
 
@@ -130,7 +134,7 @@ class JobSystem(ABC):
 
     @abstractmethod
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of jobs from the output of that command.
+        """Parse the output of `status_command` into the state of each job, by job id.
 
         Raises
         ------
@@ -148,7 +152,7 @@ class JobSystem(ABC):
         return [_for_job(self.show_end, job_id)] if self.show_end else []
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of such a command, or None if unknown.
+        """Parse how a job ended from the output of one of the `end_commands`; None if unknown.
 
         If the output proves that the job has not ended, return its state.
         """
@@ -192,7 +196,10 @@ class BatchSystem(JobSystem):
         return []
 
     def found(self, output: str, path: str) -> str:
-        """Return the id of the latest job with this script in that output, or ""."""
+        """Return the id of the latest job whose script is `path`, or "" if there is none.
+
+        `output` is what the command from `find_command` has printed.
+        """
         return ""
 
     def script(self, directives: Sequence[str], body: str) -> str:
@@ -225,7 +232,10 @@ def _for_job(command: str, job_id: str) -> list[str]:
 def job_in(
     states: Mapping[str, JobState], state: str, why: str = "", exit_code: int | None = None
 ) -> Job:
-    """Translate the state of a job. An unknown state counts as waiting, not as ended."""
+    """Return a `Job` for a batch system's own name of a state, such as ``PENDING``.
+
+    `states` maps these names to ours. A name that it lacks counts as waiting, not as ended.
+    """
     if state in states:
         return Job(states[state], why, exit_code)
     return Job("waiting", "; ".join(filter(None, (f"in the state {state}", why))))

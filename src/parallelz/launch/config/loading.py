@@ -118,7 +118,11 @@ def _refuse_given(section: str, option: str, what: str) -> None:
 
 
 def _find(section: str, option: str, command: Command, complain: Complain) -> object:
-    """Return the trait of an option. If it does not exist, complain and return None."""
+    """Return the trait of a configuration option, or None if the option does not exist.
+
+    In that case, first call `complain` with the section, the option and a message that suggests
+    a valid name.
+    """
     classes = classes_of(command)
     traits = classes[section].class_traits(config=True) if section in classes else {}
     if option in traits:
@@ -143,7 +147,11 @@ def _find(section: str, option: str, command: Command, complain: Complain) -> ob
 def _values(
     config: Config, command: Command, unknown: Complain, refuse: Complain
 ) -> Configuration:
-    """Return the settings of known sections, converted to the types of their options."""
+    """Return the settings in `config` by section, converted to the types of their options.
+
+    Call `unknown` for a section or option that `command` does not have, and `refuse` for an
+    invalid value. Both get the section, the option and a message.
+    """
     found: Configuration = {}
     for section, options in config.items():
         # Such as c.cluster.n, because sections start with a capital.
@@ -265,7 +273,7 @@ def _place(path: Path, section: str, option: str) -> str:
 
 
 def current_name(section: str, option: str) -> str:
-    """Return the section and option with the same effect, such as ``SSH.hosts``, or "".
+    """Return our name for an option of IPython or ipyparallel, such as ``SSH.hosts``, or "".
 
     Users bring configuration files that they wrote for IPython 0.11 to ipyparallel 8. For a
     setting that does not exist here, a hint names the one with the same effect.

@@ -100,7 +100,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     # -- reaching it -----------------------------------------------------------------------
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait until it listens, and can be reached from here; see `ControllerInJob`."""
+        """Wait until the controller in the pod listens, and can be reached from this host."""
         super().wait_ready(timeout_s)
         self._fetch_log()
 

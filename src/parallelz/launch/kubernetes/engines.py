@@ -164,7 +164,10 @@ class KubernetesJob(BatchJobs):
         super().take(job_id, job)
 
     def _failures(self, *, with_replaced: bool = False) -> dict[str, Job]:
-        """Return how pods have failed, by name; nothing if Kubernetes does not answer."""
+        """Return how each failed pod has ended, by pod name; {} if Kubernetes does not answer.
+
+        Pods that Kubernetes has replaced are left out, unless `with_replaced` is True.
+        """
         read = functools.partial(self.system.failures, with_replaced=with_replaced)
         try:
             return self.queue.query(self.system.pods_command(self._name), read)

@@ -93,7 +93,7 @@ class Kubernetes(JobSystem):
         return self.get("job", *job_ids)
 
     def states(self, output: str) -> dict[str, Job]:
-        """Return the states of Jobs from the output of that command."""
+        """Parse the output of ``kubectl get job`` into the state of each Job, by name."""
         return {each.metadata.name: _job(each.status) for each in _listed(output)}
 
     def pods_command(self, job_id: str) -> list[str]:
@@ -101,10 +101,11 @@ class Kubernetes(JobSystem):
         return self.get("pods", self.pods_of(job_id))
 
     def failures(self, output: str, *, with_replaced: bool = False) -> dict[str, Job]:
-        """Return how pods have failed, by name, from the output of that command.
+        """Parse the output of `pods_command` into how each failed pod has ended, by pod name.
 
-        Only the latest pod of each index counts. With `with_replaced`, the latest one that has
-        failed does: it explains a long wait, because its successor may be about to fail, too.
+        Pods that Kubernetes has replaced are left out. With `with_replaced`, the latest failure
+        is reported even if that pod was replaced. It explains a long wait, because the new pod
+        may be about to fail, too.
         """
         pods = [pod for pod in _listed(output) if not with_replaced or _failure(pod.status)]
         pods.sort(key=lambda pod: pod.metadata.creation_timestamp)
@@ -128,7 +129,10 @@ class Kubernetes(JobSystem):
         return [self.pods_command(job_id)]
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a Job from that of a pod that failed and was not replaced."""
+        """Return how a Job ended, judged by a pod that failed and was not replaced; else None.
+
+        `output` is what the command from `pods_command` has printed.
+        """
         return next(iter(self.failures(output).values()), None)
 
     def why_commands(self, job_id: str) -> list[list[str]]:

@@ -129,7 +129,11 @@ class KubernetesControllerOptions(PodOptions, frozen=True):
 
 
 def engines_expression(counts: list[int]) -> str:
-    """Return the number of engines in a pod, for its shell, which knows the pod's index."""
+    """Return a shell expression for the number of engines that a pod must start.
+
+    `counts` has that number for each pod, the largest first. If the numbers differ, the
+    expression chooses by the pod's index.
+    """
     if counts[0] == counts[-1]:
         return str(counts[0])
     return f'"$(({counts[-1]}+(JOB_COMPLETION_INDEX<{counts.count(counts[0])})))"'

@@ -56,7 +56,7 @@ class LocalController(LaunchedController, LocalProcess):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it died unexpectedly and was not restarted."""
+        """Whether the controller has died unexpectedly and was not restarted."""
         return self._verdict != "" and self.state == "after"
 
     def start(self) -> None:
@@ -71,7 +71,10 @@ class LocalController(LaunchedController, LocalProcess):
             os.close(writer)
 
     def adopted(self, options: ControllerOptions, changing_facts: ChangingFacts) -> Self:
-        """Return a launcher that restarts this attached controller, even if it is dead now."""
+        """Return a launcher with which this process restarts another process's controller.
+
+        If the controller is dead already, the new launcher restarts it at once.
+        """
 
         def wait_for_exit() -> int:
             self.wait()
@@ -109,7 +112,10 @@ class LocalController(LaunchedController, LocalProcess):
         )
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait as the base class says. Only a controller that was ready is restarted."""
+        """Wait until the controller listens; raise ClusterError if it exits or takes too long.
+
+        A controller that dies is restarted only if this wait has succeeded.
+        """
         if self._ready_fd is None:
             return
         ready = wait_for_pipe(self._ready_fd, timeout_s)

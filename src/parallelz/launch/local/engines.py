@@ -189,11 +189,18 @@ class LocalProcess(Launcher):
             self._note_end()
 
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
-        """Call `_replace` if this end was not meant; return whether another process runs."""
+        """Restart the process if it has exited unexpectedly; return whether a new one runs.
+
+        `lasted_s` is how long the old process has run. This default never restarts it.
+        """
         return False
 
     def _open_successor(self, facts: ClusterFacts, heading: str) -> bool:
-        """Call `_open` and record the new process; return False to give up instead."""
+        """Start a process in place of the one that has exited, and record it in `facts`.
+
+        `facts` is the content of the cluster file, and `heading` is written to the log first.
+        Return False if no process was started and none should be.
+        """
         raise NotImplementedError
 
     def _replace(self, changing: ChangingFacts, how: str) -> bool:
@@ -253,7 +260,7 @@ class LocalEngines(EngineSet, LocalProcess):
         return usable_core_count()
 
     def start(self) -> None:
-        """Start them, without waiting until they are ready."""
+        """Start the engines, without waiting until they are ready."""
         # One log per engine, in a directory that belongs to the set, so that logs do not pile
         # up. Those of the previous set are kept until the next one starts.
         log_dir = self.log.with_suffix("")

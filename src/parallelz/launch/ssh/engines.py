@@ -146,9 +146,11 @@ def server_of(options: LoginOptions, host: str) -> SSHServer:
 def remote_command(
     options: SSHOptions, host: HostEngines, engine: EngineOptions, socket_path: str = ""
 ) -> tuple[str, bytes]:
-    """Return the command for a host's shell: a supervisor that takes its orders from us.
+    """Return the shell command that starts engines on a host, and the bytes to send it first.
 
-    The first of these orders is returned, too; see `python_script`.
+    The command runs a supervisor of engines, which this host controls through its standard
+    input. The bytes must be written there first. They hold the real script, whose environment
+    variables may be secret.
 
     Parameters
     ----------
@@ -230,7 +232,10 @@ class SSHEngines(LocalEngines):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> SSHOptions:
-        """Do as `Launcher.check`, as far as possible from here; a host is required."""
+        """Return the options as a struct; raise ClusterError if they are invalid or lack hosts.
+
+        This does not log in, so it cannot check anything on those hosts.
+        """
         options = to_options(SSHOptions, launcher_options, "ssh")
         if not options.hosts:
             raise ClusterError(
