@@ -45,7 +45,7 @@ CAUSE_LENGTH_MAX = 300
 
 
 class Move(msgspec.Struct, frozen=True, gc=False):
-    """A line of the story: a batch has changed its state."""
+    """One change of state of a batch of tasks, kept to tell users what has happened."""
 
     now_s: float
     session_id: SessionId
@@ -116,7 +116,10 @@ class Board:
         batch.engine_id = engine_id
 
     def story(self, task_id: TaskId) -> list[Move]:
-        """Return what happened to a task, oldest first, as far back as the story reaches."""
+        """Return the recorded changes of a task's state, oldest first.
+
+        Only the latest `STORY_LENGTH_MAX` changes of all tasks together are kept.
+        """
         session_id, number = parse_task_id(task_id) or (SessionId(""), -1)
         moves = (move for move in self.moves if move.number <= number < move.end)
         return [move for move in moves if move.session_id == session_id]
@@ -278,7 +281,11 @@ class Board:
         return None if ended is None else ended.news_of(number, task_id)
 
     def release(self, batch: Batch, engine: Engine) -> None:
-        """Remove a batch from its engine. The caller moves it on, and calls `Roster.sort`."""
+        """Remove a batch from the engine on which it was placed.
+
+        The caller must then give the batch its next state, and call `Roster.sort` so that the
+        engine gets new tasks.
+        """
         is_current = engine.placed.first is batch
         self.roster.release(engine, batch)
         if engine.is_held:
@@ -300,7 +307,10 @@ class Board:
                 self.alarms.set(task.id, Alarm.OVERRUN, due_s)
 
     def postpone_limit(self, task_id: TaskId, delay_s: float) -> None:
-        """Count the `max_runtime` of a task that cannot start yet from `delay_s` ahead."""
+        """Restart the time limit (`max_runtime`) of a placed task that cannot start yet.
+
+        The limit then counts from `delay_s` seconds in the future.
+        """
         task = self.tasks.find(task_id)
         if task is None or task.engine_id is None or task.options is None:
             return
@@ -455,7 +465,11 @@ class Board:
                 self._news.append((task_id, news))
 
     def settle(self, waits: Waits, task_id: TaskId, news: News) -> None:
-        """Make the tasks that wait for one ready, or end them, if its end decides that."""
+        """Pass the outcome of the task `task_id` to the tasks that wait for it in `waits`.
+
+        Such a task becomes ready if it has nothing else to wait for. It ends as impossible if
+        this outcome means that its dependency can never be met.
+        """
         for wait in waits.settle(task_id, news):
             task = wait.task
             if task.state is ENDED or not task.unresolved:
@@ -469,16 +483,19 @@ class Board:
                 self.make_ready(task, f"after {task_id}")
 
     def apply(self, wait: Wait) -> bool:
-        """Act on a decided wait; return False if that has ended its task as impossible."""
+        """Apply a dependency whose outcome is now known to the task that has waited for it.
+
+        Return False if the task can never run, and has therefore been ended.
+        """
         error = self._restrict(wait)
         if error is not None:
             self.end(wait.task, "impossible", error=error, root=wait.root)
         return error is None
 
     def _restrict(self, wait: Wait) -> ErrorInfo | None:
-        """Restrict a task to the engines that a decided wait allows.
+        """Limit a task with `follow` to the engines on which the followed tasks ran.
 
-        Return an error if none is left.
+        Return an error if no such engine is left, or if the dependency `wait` cannot be met.
         """
         if wait.verdict is False:
             return wait.error

@@ -37,24 +37,40 @@ PLACED_COUNT_MAX = 65_536
 
 
 def pace_s(engine_count: int) -> float:
-    """Return how often each of so many busy engines may report and be refilled."""
+    """Return the seconds between two reports of an engine that the controller can afford.
+
+    The more engines are busy (`engine_count`), the less often each may report its results and
+    get new tasks.
+    """
     round_s = engine_count * 2 * MESSAGE_S
     return max(min(round_s / BUDGET, PERIOD_MAX_S), round_s / BUDGET_MAX)
 
 
 def period_s(pace_s: float) -> float:
-    """Return for how long an engine with a stock may collect results."""
+    """Return for how many seconds an engine may collect results before it reports them.
+
+    `pace_s` is the time between two reports that the controller can afford.
+    """
     return max(pace_s, PERIOD_MIN_S)
 
 
 def credit_s(pace_s: float, waiting_s: float, placed_s: float) -> float:
-    """Return the credit for a stock, given an engine's share of the waiting and placed work."""
+    """Return how many seconds of short tasks an engine may get in advance.
+
+    `pace_s` is the time between two reports that the controller can afford. `waiting_s` and
+    `placed_s` are this engine's share of the work that is still queued, and of the work that
+    engines already have.
+    """
     ample_s = min(waiting_s / MARGIN, STOCK_PERIODS * period_s(pace_s))
     return max(ample_s, min(2 * pace_s, waiting_s + placed_s))
 
 
 def part_s(work_s: float, engine_count: int) -> float:
-    """Return the smallest useful part of this work; more parts would take too long to send."""
+    """Return the least work, in seconds, that is worth a message to one engine.
+
+    `work_s` is the work that is to be divided among `engine_count` engines. With smaller parts,
+    sending would take longer than it saves.
+    """
     warm_s = math.sqrt(work_s * MESSAGE_S)
     # The more engines take turns, the colder their caches are, which matters for tiny parts.
     cold_s = warm_s * math.sqrt(math.log2(engine_count))
@@ -62,28 +78,35 @@ def part_s(work_s: float, engine_count: int) -> float:
 
 
 def pause_s(placed_s: float, engine_count: int) -> float:
-    """Return for how long reports may gather while the engines have so much work together.
+    """Return for how many seconds the controller may leave the reports of engines unread.
 
-    Handling several at a time costs the controller half as much as waking up for each.
+    `placed_s` is the work that all engines have together; the pause is 0 unless they have
+    plenty. Handling several reports at a time costs the controller half as much as waking up
+    for each.
     """
     are_several = engine_count * MOMENT_S > PERIOD_MIN_S
     return MOMENT_S if are_several and placed_s > engine_count * PERIOD_MIN_S else 0.0
 
 
 def recall_cost_s(placed_count: int, engine_count: int) -> float:
-    """Return how much time it must save to recall the tasks of so many engines."""
+    """Return the cost in seconds of taking `placed_count` tasks back from their engines."""
     return placed_count * RECALL_S + pace_s(engine_count - 1) / 2
 
 
 def silence_s(load_s: float, cost_s: float, period_s: float) -> float:
-    """Return after how long without a report an engine with this load is late.
+    """Return after how many seconds without a report an engine counts as late.
 
-    On a busy host, all engines are late at once, and recalls would make them later still. So it
-    is cheaper to wait for `cost_s`, the cost of recalling all tasks.
+    `load_s` is the expected duration of its tasks, and `period_s` is how long it may collect
+    results. On a busy host, all engines are late at once, and taking their tasks back would
+    make them later still. So `cost_s`, the cost of taking back all tasks, is added to the wait.
     """
     return min((load_s + cost_s) * MARGIN, 2 * period_s)
 
 
 def surplus_s(cost_s: float, period_s: float) -> float:
-    """Return how much work an engine may keep while others are idle."""
+    """Return how many seconds of work an engine may keep while others are idle.
+
+    `cost_s` is the cost of taking tasks back, and `period_s` is how long the engine may collect
+    results before it reports them.
+    """
     return min(MOMENT_S + cost_s, period_s)

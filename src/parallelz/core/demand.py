@@ -45,7 +45,7 @@ class Demand:
         self._idle_since: dict[EngineId, tuple[int, float]] = {}
 
     def look(self, overview: Overview, now_s: float, *, is_growing: bool) -> Change:
-        """Return the necessary change.
+        """Return how many engines to start, or which to stop, given the cluster's present load.
 
         Parameters
         ----------
@@ -77,14 +77,18 @@ class Demand:
         return Change(idle=idle if step_count else ())
 
     def _missing_count(self, count: int, waiting_count: int, backlog_s: float) -> int:
-        """Return how many engines to add to `count` that need `backlog_s` for what waits."""
+        """Return how many engines to add to the present `count`.
+
+        At the present rate, the `waiting_count` queued tasks would need `backlog_s` seconds to
+        start. With the new engines, they should need `BACKLOG_S`.
+        """
         missing_count = min(waiting_count, self._count_max - count)
         if backlog_s < math.inf:
             missing_count = min(missing_count, math.ceil(count * backlog_s / BACKLOG_S) - count)
         return max(missing_count, 0)
 
     def _idle_among(self, engines: list[EngineLoad], now_s: float) -> tuple[EngineId, ...]:
-        """Return those of these engines that nobody needs."""
+        """Return the ids of the engines that have been idle long enough to be stopped."""
         before, self._idle_since = self._idle_since, {}
         for each in engines:
             if each.state == "idle" and not (each.direct_count or each.may_be_needed):

@@ -19,7 +19,7 @@ NAMED_COUNT_MAX = 3
 
 @dataclass(slots=True, eq=False)
 class Wait:
-    """One dependency of one task, counting down.
+    """One dependency of one task, with the number of tasks that it still waits for.
 
     Attributes
     ----------
@@ -59,7 +59,10 @@ class Wait:
 
     @property
     def root(self) -> str:
-        """The original cause of its being impossible; "" if there is no other."""
+        """The first failure in the chain that made the dependency impossible, or "".
+
+        An example is "'a' (client-3) failed".
+        """
         return "" if self.unmet is None else self.unmet.root
 
     @property
@@ -98,7 +101,11 @@ class Waits:
         self.by_task.setdefault(task_id, []).append(wait)
 
     def settle(self, task_id: TaskId, news: News) -> list[Wait]:
-        """Count the end of a task; return the waits that it decides, in order of submission."""
+        """Record that a task has ended, and return the dependencies that this decides.
+
+        A dependency is decided when it is met, or can never be met. They are returned in the
+        order of submission.
+        """
         settled: list[Wait] = []
         for wait in self.by_task.pop(task_id, ()):
             if wait.verdict is None and wait.task.unresolved:

@@ -48,7 +48,7 @@ class Dispatcher:
                 return
 
     def _place_planned(self, choices: Iterable[tuple[Batch, Engine]]) -> bool:
-        """Place the first task of each batch; return whether there was any."""
+        """Place the first task of each batch on its engine; return whether there was any."""
         has_placed = False
         for batch, engine in choices:
             self.place_out_of_turn(self._tasks.alone(batch, batch.id), engine)
@@ -92,7 +92,10 @@ class Dispatcher:
             self.place_out_of_turn(self._tasks.alone(task, task.id), engine)
 
     def rehome(self, tasks: Iterable[Batch]) -> None:
-        """Move ready tasks to the lanes of the sites that have most of their inputs."""
+        """Queue each ready task for the host that holds most of its large inputs.
+
+        A map with ``keep=True`` is divided among the hosts instead, in consecutive ranges.
+        """
         for task in tasks:
             before = self._roster.lane_of(task)
             self._locality.choose_home(task, self._board.now_s)
@@ -119,7 +122,11 @@ class Dispatcher:
                 self._move(self._tasks.alone(batch, task_id), engine.site)
 
     def _advance_siblings(self, placed: Batch) -> None:
-        """Let siblings in other maps go next, or all of this map would be held for them."""
+        """Move tasks to the front of their queue if their results are combined with these.
+
+        In ``add(a[i], b[i])`` over two maps, placing ``a[i]`` makes ``b[i]`` go next. Otherwise
+        all results of `a` would stay in memory until `b` starts.
+        """
         for own_id in placed.task_ids():
             if len(self._board.waits.by_task.get(own_id, ())) > SIBLINGS_COUNT_MAX:
                 continue  # it is held for long anyway
@@ -135,7 +142,7 @@ class Dispatcher:
                     queue.push(sibling, first=True)
 
     def _move(self, batch: Batch, site: str) -> None:
-        """Give a ready batch another home."""
+        """Move a ready batch to the queue for the engines of the host with the id `site`."""
         before, batch.home = self._roster.lane_of(batch), site
         self._requeue(batch, before)
 
@@ -143,7 +150,7 @@ class Dispatcher:
         self._roster.change_lane(task, before, must_fetch=self._locality.must_fetch(task))
 
     def _fill_next_lane(self) -> None:
-        """Place the batch that comes first among the first ones of all lanes."""
+        """Compare the first batches of all queues, and place the one whose turn it is."""
         best: tuple[Lane, Batch, Engine] | None = None
         best_rank = (0, 0.0, False)
         awake = self._roster.awake

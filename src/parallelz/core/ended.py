@@ -49,7 +49,7 @@ class News(msgspec.Struct, frozen=True, gc=False):
 
 
 class EndedTasks:
-    """The ended tasks of one client, by number from 0."""
+    """Remembers which tasks of one client have ended. A client numbers its tasks from 0."""
 
     def __init__(self) -> None:
         self._full_below = 0  # blocks
@@ -75,14 +75,22 @@ class EndedTasks:
         return number >= self._arrived_end and number >= self._end
 
     def add(self, number: int, engine_id: EngineId, *, ok: bool, count: int = 1) -> None:
-        """Record how tasks ended; remember the details of the latest `DETAILS_COUNT_MAX`."""
+        """Record that `count` consecutive tasks, from `number` on, have ended.
+
+        The engine and the outcome are remembered only for about the latest `DETAILS_COUNT_MAX`
+        tasks.
+        """
         self.mark(number, count, 2 * engine_id + ok)
         self._details_count += count
         if self._details_count >= DETAILS_COUNT_MAX or len(self._details) > DETAIL_BLOCKS_MAX:
             self._details, self._earlier_details, self._details_count = {}, self._details, 0
 
     def mark(self, number: int, count: int = 1, code: int | None = None) -> None:
-        """Record that consecutive tasks have ended; without details, unless there is a code."""
+        """Record that `count` consecutive tasks, from `number` on, have ended.
+
+        `code` is twice the engine's id, plus 1 for a success. Without it, the engine and the
+        outcome are not stored.
+        """
         end = number + count
         if end > self._end:
             self._end = end

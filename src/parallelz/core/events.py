@@ -58,7 +58,7 @@ class EngineReachability(Item, frozen=True):
 
 
 class EnginePaused(Item, frozen=True):
-    """An engine is stopped on purpose for `span_s`, which does not count for its task."""
+    """An engine is paused on purpose for `span_s` seconds, which its task's limit excludes."""
 
     session_id: SessionId
     span_s: float
@@ -73,7 +73,7 @@ class EnginesDismissed(Item, frozen=True):
 
 
 class EnginesMissed(Item, frozen=True):
-    """Some tasks have no engine that could run them. Says whether new engines will come."""
+    """Some tasks have no engine that could run them; this event says whether any will come."""
 
     outlook: str  # a clause, such as "others are being started"
     is_final: bool = False  # no process will start any
@@ -142,7 +142,10 @@ class PastEnd(Item, frozen=True):
 
 
 class EndsFound(Item, frozen=True):
-    """The answer to `LookUpTasks`. Tasks that are missing in `ends` are unknown."""
+    """The history's answer to the question how some tasks have ended (`LookUpTasks`).
+
+    The history does not know the tasks that are missing in `ends`.
+    """
 
     task_ids: list[TaskId]
     ends: dict[TaskId, PastEnd]
@@ -150,7 +153,7 @@ class EndsFound(Item, frozen=True):
 
 
 class ValueProvided(Item, frozen=True):
-    """The answer to `AskValues` for one task."""
+    """Says whether the result of a task, which `AskValues` has requested, is now available."""
 
     task_id: TaskId
     is_held: bool
@@ -158,7 +161,10 @@ class ValueProvided(Item, frozen=True):
 
 
 class InputsAwaited(Item, frozen=True):
-    """A placed task waits for data, and may do so for `next_s` until this is reported again."""
+    """A placed task cannot start, because its input data is still on the way.
+
+    Its time limit is postponed by `next_s` seconds. If it waits longer, this event is repeated.
+    """
 
     task_id: TaskId
     next_s: float
@@ -259,7 +265,7 @@ class RecallTasks(Item, frozen=True):
 
 
 class StopTask(Item, frozen=True):
-    """Interrupt this run of the task if the engine is running it."""
+    """Interrupt a task if the engine is running the attempt with the number `run`."""
 
     engine_id: EngineId
     task_id: TaskId
@@ -281,7 +287,7 @@ class ReleaseEngine(Item, frozen=True):
 
 
 class MeasureHost(Item, frozen=True):
-    """Ask the supervisors of these engines for `EnginesMeasured`."""
+    """Ask the supervisors of these engines to measure the memory use on their host."""
 
     engine_ids: list[EngineId]
 

@@ -22,24 +22,30 @@ LEVELS_KEPT_MAX = 16  # priorities without ready tasks
 
 
 class Shares:
-    """The clocks of all clients."""
+    """Counts how many seconds of engine time each client has used: the client's *clock*.
+
+    The client with the lowest clock is served first.
+    """
 
     def __init__(self) -> None:
         self._used_s: dict[SessionId, float] = {}
         self._present_s = 0.0  # the clock of the client that was served last
 
     def of(self, session_id: SessionId) -> float:
-        """Return a client's clock."""
+        """Return a client's clock: the seconds of engine time that count as used by it."""
         return self._used_s.get(session_id, self._present_s)
 
     def enter(self, session_id: SessionId) -> float:
-        """Register a client that has ready tasks again; return its clock."""
+        """Register a client that has ready tasks again, and return its used engine time.
+
+        That time is raised to that of the client served last, so a pause earns no advantage.
+        """
         used_s = max(self._used_s.get(session_id, 0.0), self._present_s)
         self._used_s[session_id] = used_s
         return used_s
 
     def serve(self, session_id: SessionId, expected_s: float) -> None:
-        """Advance a client's clock by the expected duration of a placed task."""
+        """Add the expected duration of a placed task to the engine time of its client."""
         used_s = self._used_s.get(session_id, self._present_s)
         if used_s > self._present_s:
             self._present_s = used_s
@@ -51,7 +57,10 @@ class Shares:
             self._used_s[session_id] += more_s
 
     def forget(self, session_id: SessionId) -> None:
-        """Forget a client's clock. Tasks that it still has waiting start at the present."""
+        """Forget how much engine time a client has used.
+
+        If it still has tasks waiting, it continues level with the client that was served last.
+        """
         self._used_s.pop(session_id, None)
 
 
@@ -91,9 +100,11 @@ class FairQueue:
         self.count = 0  # of tasks
 
     def push(self, batch: Batch, *, first: bool = False, must_fetch: bool = False) -> None:
-        """Add a batch behind those of its client and priority, or before them.
+        """Add a batch behind those of its client and priority, or before them if `first`.
 
-        `must_fetch`: its engine will wait for a transfer, so it does not pass other consumers.
+        Tasks that take results of other tasks as arguments go ahead of the rest. With
+        `must_fetch`, such a batch has to wait for a transfer, so it does not pass others of
+        this kind.
         """
         options, session_id = batch.options, batch.session_id
         priority = 0 if options is None else options.priority

@@ -1,4 +1,4 @@
-"""Sends the inputs of a waiting task to one site while its other inputs are being computed.
+"""Sends the inputs of a waiting task to one host while its other inputs are being computed.
 
 In a shuffle, no task of the second half is ready before the first half has ended, so processors
 and network would take turns. Instead, a task with many inputs gets a *meeting point* as soon as
@@ -35,7 +35,7 @@ class _Meeting:
 
 
 class Gathering:
-    """The meeting points of all tasks, and the values on their way there."""
+    """Chooses the host on which the scattered inputs of a task meet, and sends them there."""
 
     def __init__(self, board: Board, wanted: Mapping[TaskId, Collection[TaskId]]) -> None:
         self._tasks, self._roster, self._locations = board.tasks, board.roster, board.locations
@@ -45,7 +45,11 @@ class Gathering:
         self._moving: dict[str, tuple[Site, Site, Batch]] = {}  # origin and target, by key
 
     def add(self, value: Value) -> None:
-        """Note an input that has stayed on its host."""
+        """Note a large result that has stayed on its host, and that another task needs.
+
+        If that task has many scattered inputs, the result is queued for the host where they
+        meet.
+        """
         task_ids = self._wanted[value.task_id]
         task = self._tasks.find(next(iter(task_ids))) if len(task_ids) == 1 else None
         if task is None or task.state is not WAITING or (options := task.options) is None:
@@ -65,7 +69,11 @@ class Gathering:
             meeting.unsent.clear()
 
     def _choose_site(self, meeting: _Meeting, task: Batch, inputs: Iterable[TaskId]) -> None:
-        """Choose the site that will have most inputs, or else has the fewest meetings."""
+        """Choose the host on which the inputs of a waiting task are collected.
+
+        It is the host that will have most of their bytes anyway. If there is none, it is the
+        host that collects for the fewest tasks per engine.
+        """
         nbytes, sites = meeting.nbytes.copy(), self._locations.sites
         engines = self._roster.lane_of(task).engines.values()
         sizes = Counter(e.site for e in engines if e.takes_tasks and e.site in sites)
@@ -88,7 +96,11 @@ class Gathering:
             self._moving.pop(value.key, None)
 
     def advance(self, changed: Iterable[str], has_room: Callable[[Site, int], bool]) -> None:
-        """Drop what has arrived from its origin, and order further transfers."""
+        """Delete the originals of inputs that have been copied, and order further transfers.
+
+        `changed` has the keys of the values whose copies have changed. `has_room` says whether
+        a host can take so many more bytes.
+        """
         for key in filter(self._moving.__contains__, changed):
             self._leave_origin(key)
         for site, queue in list(self._queues.items()):
@@ -101,7 +113,7 @@ class Gathering:
                 del self._queues[site]
 
     def _is_due(self, value: Value, task: Batch, site: Site) -> bool:
-        """Return whether only this task needs a value, and is still expected at a site."""
+        """Return whether only `task` needs a value, and the task should still run at `site`."""
         is_expected = task.state is WAITING or (task.state is READY and task.home == site.id)
         return is_expected and len(self._wanted.get(value.task_id, ())) == 1
 
@@ -123,6 +135,9 @@ class Gathering:
 
 
 def _main_site(nbytes: Counter[str]) -> str:
-    """Return the site that has most of some bytes; "" if they are scattered."""
+    """Return the id of the host that has most of the bytes; "" if they are scattered.
+
+    `nbytes` has the number of bytes on each host.
+    """
     ((site_id, most_bytes),) = nbytes.most_common(1)
     return site_id if most_bytes > SCATTERED_SHARE * nbytes.total() else ""

@@ -24,7 +24,7 @@ SUMS_COUNT_MAX = 1000
 
 
 class Headroom:
-    """Keeps `Host.room_bytes` up to date.
+    """Keeps track of how much memory each host has left for tasks (`Host.room_bytes`).
 
     Attributes
     ----------
@@ -41,17 +41,27 @@ class Headroom:
         self._warned: set[SessionId] = set()
 
     def expect(self, task: Batch, now_s: float) -> None:
-        """Note a ready task. Before a new map, its program may have loaded much data."""
+        """Note a ready task; if it reserves memory, earlier measurements may no longer count.
+
+        They are discarded if no running task reserves memory, because the user's program may
+        have loaded much data before it started a new map.
+        """
         if options_of(task).memory_bytes and not self._hosts.has_reserved_memory:
             self._outdated_s = now_s
 
     def note_start(self, task: Batch, host: Host, now_s: float) -> None:
-        """Find out afterwards whether a task that did not have to wait has its memory."""
+        """Have a host measured when a task that reserves memory starts there.
+
+        The task does not wait for the answer, which only serves to warn if memory is short.
+        """
         if options_of(task).memory_bytes:
             self.refresh(host, now_s)
 
     def must_wait(self, host: Host, now_s: float) -> bool:
-        """Have a host measured unless it just was; return whether to wait for the answer."""
+        """Return whether a task must wait for a measurement of the host's free memory.
+
+        This requests a measurement unless there is a recent one.
+        """
         if not host.is_measurable:
             return False
         if host.asked_s <= host.measured_s < self._outdated_s:
@@ -61,7 +71,7 @@ class Headroom:
         return host.is_awaited
 
     def refresh(self, host: Host, now_s: float) -> None:
-        """Have a host measured if its figures are old."""
+        """Request a measurement of a host's free memory if the last one is too old."""
         if host.is_measurable and now_s >= _expiry_s(host):
             self._ask(host, now_s)
 
@@ -118,10 +128,11 @@ def _expiry_s(host: Host) -> float:
 
 
 def spare_bytes(free_bytes: float, wanted_bytes: float, reserved: Iterable[int]) -> float:
-    """Return how much later tasks may reserve without delaying one that wants so much.
+    """Return how much memory later tasks may reserve without delaying a waiting task.
 
-    That is the least that can be left when it starts, in whichever order the running tasks end
-    and free what they have `reserved`.
+    The waiting task needs `wanted_bytes`, and `free_bytes` are free now. `reserved` has the
+    reservations of the running tasks. The result is the least that can be left when the waiting
+    task starts, in whichever order the running tasks end.
 
     >>> spare_bytes(18, 22, [22]), spare_bytes(18, 22, [17, 5])
     (18, 1)

@@ -34,7 +34,7 @@ EngineOrHost = EngineId | str
 
 
 class Record:
-    """What has happened to a function in one place since it last succeeded there."""
+    """The failures of a function on one engine or host since it last succeeded there."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -48,13 +48,16 @@ class Record:
         self.until_s = 0.0  # it gets no tasks of the function before this time
 
     def pause(self, least_s: float, now_s: float) -> None:
-        """Keep tasks away for twice as long as the last time."""
+        """Keep the function's tasks off this engine or host for twice as long as last time.
+
+        The pause lasts at least `least_s` seconds, and at most `PAUSE_MAX_S`.
+        """
         self.pause_s = min(max(2 * self.pause_s, least_s), PAUSE_MAX_S)
         self.until_s = now_s + self.pause_s
 
 
 class Records:
-    """The records of one function."""
+    """The failures of one function, by engine and by host."""
 
     def __init__(self) -> None:
         self.by_place: dict[EngineOrHost, Record] = {}
@@ -63,13 +66,16 @@ class Records:
         self.warned: set[tuple[EngineOrHost, SessionId]] = set()
 
     def is_beyond_chance(self, record: Record) -> bool:
-        """Return whether a place has more strikes than a merely flaky function would cause."""
+        """Return whether an engine or host fails a function too often for mere bad luck.
+
+        Only failures of tasks that then succeeded elsewhere count.
+        """
         rate = (self.chance_count + 0.1) / (self.chance_count + self.ok_count + 1)
         return record.strike_count >= STRIKES_MIN and rate**record.strike_count < CHANCE_MAX
 
 
 class Health:
-    """Keeps the records of the functions whose tasks were retried.
+    """Finds the engines and hosts on which a function keeps failing, and pauses it there.
 
     Parameters
     ----------
@@ -90,7 +96,7 @@ class Health:
     def fail(
         self, function: str, task: Batch, engine: EngineInfo, error: str, now_s: float
     ) -> None:
-        """Record that a run has failed, and add it to the task's failures."""
+        """Record that an attempt at a task has failed, and add it to the task's failures."""
         records = self.by_function.get(function)
         if records is None:
             if not task.retries_left:
@@ -121,7 +127,11 @@ class Health:
     def succeed(
         self, function: str, batch: Batch, engine: EngineInfo, now_s: float
     ) -> list[Warn]:
-        """Record that tasks have succeeded; return warnings about places that are set aside."""
+        """Record that tasks have succeeded, which blames the engines on which they had failed.
+
+        Return a warning for each engine or host that is now set aside, which means that it gets
+        no tasks of this function for a while.
+        """
         records = self.by_function.get(function)
         if records is None:
             return []
@@ -160,7 +170,10 @@ class Health:
                 self.due_s = -math.inf
 
     def _struck(self, records: Records, task: Batch) -> Iterator[tuple[EngineOrHost, Record]]:
-        """Count the strikes of a task that has succeeded; yield the places with too many."""
+        """Blame the engines and hosts on which a task had failed before it succeeded.
+
+        Yield those that are now blamed more often than chance explains, each with its failures.
+        """
         for failure in task.failures:
             host = records.by_place.get(failure.host_id)
             engine = records.by_place.get(failure.engine_id)
@@ -179,7 +192,7 @@ class Health:
             records.by_place.pop(engine_id, None)
 
     def paused(self, now_s: float) -> dict[str, dict[EngineOrHost, Record]]:
-        """Return the places that get no tasks now, by function."""
+        """Return the engines and hosts that get no tasks of a function now, by function."""
         found: dict[str, dict[EngineOrHost, Record]] = {}
         self.due_s = math.inf
         for function, records in self.by_function.items():
@@ -191,7 +204,11 @@ class Health:
 
 
 def key_of(name: str, batch: Batch) -> str:
-    """Return what identifies a function. Not its digest, which changes with its variables."""
+    """Return the key under which the failures of a batch's function are counted.
+
+    It is the function's `name`, because the digest changes with the captured variables. Only
+    for a lambda or a function without a name does it include the digest.
+    """
     return name if name and "<lambda>" not in name else f"{name}\n{batch.digest.hex()}"
 
 

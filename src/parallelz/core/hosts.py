@@ -69,7 +69,7 @@ class Host:
 
     @property
     def core_count(self) -> int:
-        """How many cores its engines stand for."""
+        """The number of cores of the host or job, but at least one for each engine."""
         return max(self._core_count, len(self.engines))
 
     def add(self, engine: Engine) -> None:
@@ -100,7 +100,11 @@ class Host:
         return needs.core_count <= self.core_count and needs.memory_bytes <= self.memory_bytes
 
     def has_time_for(self, task: Batch, now_s: float) -> bool:
-        """Return False if its job may end before the task, and the next job would not."""
+        """Return False if a task should wait for the next batch job instead of this one.
+
+        That is so if its `max_runtime` exceeds the time that this job has left, but fits into a
+        whole job.
+        """
         span_s = self.peer.job_span_s
         next_s = span_s - min(START_SLACK_S, span_s / 10)
         return not self.end_s - now_s < options_of(task).max_runtime_s <= next_s
@@ -126,7 +130,10 @@ class Host:
         return max(1 + self.owed_count([task]), math.ceil(memory_count))
 
     def owed_count(self, tasks: Iterable[Batch]) -> int:
-        """Return how many engines these tasks need besides their own."""
+        """Return how many other engines must stay idle so that these tasks get their cores.
+
+        With one core per engine, a task with ``cores=4`` needs three besides its own.
+        """
         return -(-self._excess(tasks) // self.core_count)
 
     def owed_count_with(self, tasks: Iterable[Batch]) -> int:
@@ -134,7 +141,10 @@ class Host:
         return -(-(self._booked_excess + self._excess(tasks)) // self.core_count)
 
     def _excess(self, tasks: Iterable[Batch]) -> int:
-        """Return the cores that tasks need beyond their shares, times the number of engines."""
+        """Return how many cores these tasks need beyond those of their own engines.
+
+        The result is multiplied by the number of engines, so that it is a whole number.
+        """
         count, core_count = len(self.engines), self.core_count
         excess = 0
         for task in tasks:
@@ -143,12 +153,12 @@ class Host:
         return excess
 
     def idle_engines(self) -> list[Engine]:
-        """Return the engines without tasks, including those that are held."""
+        """Return the engines without tasks, even if another task has reserved their cores."""
         return [engine for engine in self.engines.values() if not engine.placed.count]
 
 
 def why_too_large(task: Batch, hosts: list[Host]) -> str:
-    """Return what a task needs, and what the largest of these hosts has."""
+    """Return a sentence that compares a task's cores or memory with the largest host's."""
     needs = options_of(task)
     with_cores = [host for host in hosts if host.core_count >= needs.core_count]
     if not with_cores:
@@ -184,7 +194,7 @@ class Hosts:
         self._group_of: dict[Batch, str] = {}
 
     def add(self, engine: Engine, end_s: float) -> None:
-        """Add an engine whose job ends at this time."""
+        """Add an engine to its host. `end_s` is when its batch job ends, or infinity."""
         peer = engine.info.peer
         key = (peer.host_id, peer.job)
         host = self.of[engine.id] = self.by_key.get(key) or Host(peer)
@@ -210,7 +220,7 @@ class Hosts:
             self.changed[host] = None
 
     def of_lane(self, lane: Lane) -> list[Host]:
-        """Return the hosts that have an engine of a lane."""
+        """Return the hosts that have an engine which may run the tasks queued in `lane`."""
         return [
             h for h in self.by_key.values() if not lane.engines.keys().isdisjoint(h.engines)
         ]
@@ -221,7 +231,11 @@ class Hosts:
         return [engine for host in hosts for engine in host.engines.values()]
 
     def book(self, task: Batch, engine: Engine, group: str) -> None:
-        """Reserve what a placed task needs."""
+        """Reserve the cores and memory of a placed task on the host of its engine.
+
+        `group` names the tasks that count towards its `max_running`; it is "" without that
+        limit.
+        """
         host, needs = self.of[engine.id], options_of(task)
         host.booked[task] = engine
         host.recount()
@@ -265,14 +279,17 @@ class Hosts:
         )
 
     def is_full(self, group: str, task: Batch) -> bool:
-        """Return whether a task would exceed its `max_running`, or that of a running one."""
+        """Return whether `max_running` forbids another task of a group to start.
+
+        The limit of `task` applies, and so do the limits of the running tasks of the group.
+        """
         limits = self.groups.get(group)
         return bool(
             limits and limits.total() >= min(options_of(task).running_count_max, *limits)
         )
 
     def hold(self, host: Host, task: Batch | None, runners: Collection[EngineId]) -> None:
-        """Hold the engines that running tasks need, and those that a waiting task needs.
+        """Keep engines of a host idle so that running tasks and a waiting `task` have cores.
 
         Parameters
         ----------

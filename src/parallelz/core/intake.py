@@ -80,7 +80,11 @@ class Intake:
         options: TaskOptions | None,
         count: int = 1,
     ) -> None:
-        """Accept balanced tasks that are alike, unless they are known already."""
+        """Accept `count` balanced tasks with the same function and options.
+
+        `source` is their client, and `first` is the number of the first task. Tasks that have
+        arrived before are ignored.
+        """
         if self._board.is_known(source, first):
             return  # a client repeats submissions after a broken connection
         for number in range(first, first + count, BATCH_COUNT_MAX):
@@ -128,7 +132,10 @@ class Intake:
         )
 
     def _warn_without_engines(self, source: SessionId) -> None:
-        """Warn if there has never been an engine. Otherwise `Shortage` warns."""
+        """Warn a client if the cluster has never had an engine.
+
+        If engines were there and have been lost, `Shortage` gives the warning.
+        """
         is_first = not (self._roster.engines or self._roster.last_loss)
         if is_first and not (self.recovery.is_holding or self._roster.starts_on_demand):
             text = (
@@ -204,7 +211,11 @@ class Intake:
         return waits
 
     def _fetch_inputs(self, task: Batch, cause: str) -> None:
-        """Make a task wait for its inputs: it is direct, or they were lost on the way."""
+        """Make a task wait for the results of other tasks that it takes as arguments.
+
+        This is for a direct task, and for a task whose inputs were lost on their way to its
+        engine.
+        """
         if task.options is None:
             inputs = self._board.direct_inputs[task.id]
         else:
@@ -242,9 +253,9 @@ class Intake:
         self._board.end(task, "engine-lost", error=ErrorInfo("EngineError", text))
 
     def take_ends(self, event: EndsFound) -> None:
-        """Apply what the history says about tasks.
+        """Pass the outcomes that the history has found to the tasks that depend on them.
 
-        A task that it does not know does not exist.
+        A task that the history does not know is taken not to exist.
         """
         for task_id in event.task_ids:
             if task_id in self._tasks or task_id not in self._board.waits.by_task:

@@ -17,7 +17,7 @@ def is_host_loss(death: EngineDied) -> bool:
 
 
 def repetition_notice(loss: str) -> str:
-    """Return the warning for tasks that use their `host_retries`."""
+    """Return the warning that a cached map repeats items; `loss` says which engine was lost."""
     return f"the cached map repeats the items that were lost with their host or job: {loss}"
 
 

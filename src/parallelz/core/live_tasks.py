@@ -15,7 +15,7 @@ BATCH_COUNT_MAX = 16_384
 
 
 class _ClientTasks:
-    """The live batches of one client, which can be found by the number of any of their tasks.
+    """The unfinished batches of one client, found by the number of any of their tasks.
 
     Attributes
     ----------
@@ -161,7 +161,7 @@ class LiveTasks:
         return batch
 
     def alone(self, batch: Batch, task_id: TaskId) -> Batch:
-        """Split a task off a batch, and return it as a batch of one."""
+        """Split the task `task_id` off its batch, and return it as a batch of one."""
         if batch.count == 1:
             return batch
         number = number_of(task_id)
@@ -175,7 +175,10 @@ class LiveTasks:
         return tasks
 
     def exactly(self, task_ids: Iterable[TaskId]) -> list[Batch]:
-        """Return batches that consist of the live ones among these tasks, in order."""
+        """Return batches that consist of exactly these tasks, splitting others if necessary.
+
+        Tasks that have ended are left out, and the order is kept.
+        """
         found: list[Batch] = []
         # Each once, because a second lookup would split a batch that was found before.
         for session_id, number, end in spans_of(dict.fromkeys(task_ids)):

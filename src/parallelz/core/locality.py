@@ -34,7 +34,9 @@ PATIENCE = 10  # how many times longer a task waits if the thief has other work 
 
 
 class Locality:
-    """Chooses the homes of tasks, and the tasks that leave them.
+    """Chooses the host that should run a task because its data is there: the task's *home*.
+
+    It also decides when an idle engine of another host may steal the task.
 
     Attributes
     ----------
@@ -51,13 +53,17 @@ class Locality:
         self.result_bytes: LRU[Digest, int] = LRU(FUNCTIONS_COUNT_MAX)
 
     def attracts(self, engine: Engine, sibling: Batch) -> bool:
-        """Return whether an engine's site should be the home of a sibling of its task."""
+        """Return whether `sibling` should wait for the host of `engine`.
+
+        The engine has got a task whose large result will be combined with that of `sibling`, so
+        computing both on one host saves a transfer.
+        """
         is_free = sibling.state is READY and not (sibling.is_direct or sibling.home)
         is_large = sibling.digest in self.result_bytes and not self._inputs_of(sibling)
         return is_free and is_large and engine.id in self._roster.lane_of(sibling).engines
 
     def _is_full(self, engine: Engine, task: Batch) -> bool:
-        """Return whether the result that a task must keep would not fit on an engine's site."""
+        """Return whether an engine's host lacks room for the result of a task with `keep`."""
         site = self._locations.sites.get(engine.site)
         if site is None or task.options is None or not task.options.keep:
             return False
@@ -66,7 +72,10 @@ class Locality:
         return bool(nbytes) and 0 < site.full_bytes < site.load_bytes + nbytes
 
     def roomier_site(self, task: Batch, engine: Engine, now_s: float) -> str:
-        """Return a home for a ready task if an engine's site is too full for it; or ""."""
+        """Return the id of another host for a task whose result would not fit on the engine's.
+
+        Return "" if the result fits, if the task has large inputs, or if all hosts are full.
+        """
         if not self._is_full(engine, task) or self._inputs_of(task):
             return ""
         sites = self._locations.sites
@@ -79,7 +88,10 @@ class Locality:
         return min(roomy, key=lambda site: site.load_bytes).id
 
     def choose_home(self, task: Batch, now_s: float) -> None:
-        """Set the home of a ready task; "" if any engine will do."""
+        """Set `task.home` to the host that is best placed to read the task's large inputs.
+
+        It is set to "" if any engine will do.
+        """
         task.home = ""
         values = self._inputs_of(task)
         if not values:
@@ -98,16 +110,22 @@ class Locality:
             task.home, self.due_s = best.site, now_s + PERIOD_S
 
     def must_fetch(self, task: Batch) -> bool:
-        """Return whether the home of a task lacks some of its inputs."""
+        """Return whether the host for which a task waits lacks some of its large inputs."""
         return missing_bytes(self._inputs_of(task), task.home) > 0
 
     def _first_at(self, lane: Lane, site: str) -> Batch | None:
-        """Return the first ready task that has the needs of a lane, and this home."""
+        """Return the first ready task that waits for the host `site` and has a lane's needs."""
         own = self._roster.lanes.get(lane.needs._replace(site=site)) if site else None
         return None if own is None else own.queue.head()
 
     def runs_of(self, batch: Batch, now_s: float) -> Iterator[tuple[int, int, str]]:
-        """Yield the first number, the end and the site of each run of a ready batch."""
+        """Divide a batch into one range of consecutive tasks for each host.
+
+        Yield the number of a range's first task, the number after its last, and the id of the
+        host. The ranges are proportional to the hosts' engines: tasks 0 to 99 on hosts with 3
+        and 1 engines give ``(0, 75, a)`` and ``(75, 100, b)``. Yield nothing if the batch
+        should stay whole.
+        """
         lane = self._roster.lane_of(batch)
         if batch.count <= max(len(lane.engines), 1) or lane.needs.is_planned:
             return
@@ -122,7 +140,11 @@ class Locality:
             number, self.due_s = end, now_s + PERIOD_S
 
     def thefts(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
-        """Yield tasks and the idle engines that should run them; the caller places each."""
+        """Yield tasks that should stop waiting for the host with their data.
+
+        Each comes with the idle engine elsewhere that should run it. The caller must place each
+        task before it asks for the next.
+        """
         lanes = [
             lane for lane in self._roster.lanes.values() if lane.needs.site and lane.queue.count
         ]
@@ -162,7 +184,10 @@ class Locality:
         return thief if cost_s <= self._backlog_s(task, lane, now_s) else None
 
     def _backlog_s(self, first: Batch, lane: Lane, now_s: float) -> float:
-        """Return how long the last task of a lane should have to wait for its home."""
+        """Return how long the last task in a host's queue is expected to wait for an engine.
+
+        `lane` is that queue, and `first` is its first task.
+        """
         engines = lane.takers()
         if not engines:
             return math.inf
@@ -187,7 +212,7 @@ class Locality:
         return [] if task.options is None else self._locations.inputs(task.options.inputs)
 
     def _near(self, values: Sequence[Value], lane: Lane) -> list[Engine]:
-        """Return the engines of a lane whose sites have or are fetching any of these values."""
+        """Return the engines of a lane whose hosts have or are fetching any of these values."""
         sites = {site: None for value in values for site in (*value.copies, *value.arriving)}
         found = (engine for site in sites for engine in self._roster.by_site.get(site, ()))
         return [e for e in found if e.id in lane.engines and e.id not in lane.spared]

@@ -31,7 +31,7 @@ SiteKind = Literal["depot", "client", "controller"]
 
 
 class Site:
-    """A place that can have copies of values.
+    """A place that can have copies of large values: a host's depot, a client or the controller.
 
     Attributes
     ----------
@@ -61,21 +61,24 @@ class Site:
 
     @property
     def load_bytes(self) -> int:
-        """How much it has or is fetching."""
+        """The bytes of all values that this site has or is fetching."""
         return self.held_bytes + self.arriving_bytes
 
     @property
     def is_overfull(self) -> bool:
-        """Whether it has yet to make the room that one of its engines has asked for."""
+        """Whether the site holds more bytes than it should since it last ran out of room."""
         return self.load_bytes > self.full_bytes
 
     def reaches(self, source: Site) -> bool:
-        """Return whether it can read from a source without the controller's help."""
+        """Return whether this site can read values from `source` without the controller."""
         return self.kind == "depot" and bool(source.url) and source.id not in self.unreachable
 
 
 class Transfer:
-    """A copy that is on its way. Without a source, it waits for a site to return."""
+    """A copy of a large value that is on its way to `target`.
+
+    Its `source` is None while it waits for a host or client to reconnect.
+    """
 
     def __init__(self, target: Site) -> None:
         self.target = target
@@ -112,7 +115,7 @@ class Value:
 
 
 class Fetch(NamedTuple):
-    """Send this order to a site."""
+    """An action for the controller: send `site` the order to fetch a large value."""
 
     site: Site
     order: FetchValue
@@ -133,7 +136,7 @@ class Changed(NamedTuple):
 
 
 class Locations:
-    """All sites and values.
+    """Knows which hosts and clients have copies of each large value, and plans transfers.
 
     Attributes
     ----------
@@ -161,25 +164,36 @@ class Locations:
     # -- sites -----------------------------------------------------------------------------
 
     def site(self, site_id: str, kind: SiteKind, host: str) -> Site:
-        """Return a site, which may be new. A new depot is away until `open` is called."""
+        """Return the entry for a depot or client that can hold values; create it if necessary.
+
+        A new depot counts as disconnected until `open` is called.
+        """
         if site_id not in self.sites:
             self.sites[site_id] = Site(site_id, kind, host)
         return self.sites[site_id]
 
     def open(self, site: Site, url: str = "") -> None:
-        """Note that a site is connected. It may be a new process that knows no orders."""
+        """Note that a depot or client is connected, and repeat the transfers that involve it.
+
+        They are ordered again because it may be a new process, which knows no earlier orders.
+        `url` is where depots can reach it.
+        """
         site.url, site.is_away = url, False
         for other in self.sites.values():
             other.unreachable.discard(site.id)
         self._replan_around(site)
 
     def suspend(self, site: Site) -> None:
-        """Use other sources while a site is not connected."""
+        """Note that a depot or client is disconnected, and fetch its values from elsewhere."""
         site.is_away = True
         self._replan_around(site)
 
     def close(self, site: Site, loss: str) -> None:
-        """Remove a site for good; `loss` says what happened to values that only it had."""
+        """Forget a depot or client for good, with its copies of values.
+
+        Values that only it had are lost. `loss` is the explanation for users, such as "was lost
+        with the host n2".
+        """
         del self.sites[site.id]
         for value in [*{**site.values, **self._moving}.values()]:
             self._end_transfer(value, site)
@@ -192,7 +206,7 @@ class Locations:
                 self._replan(value)
 
     def end_recovery(self) -> None:
-        """Give up the values that no site has reported to this controller."""
+        """Mark as lost the values that no host has reported since the controller's restart."""
         self.is_recovering = False
         for value in list(self.values.values()):
             if not value.copies:
@@ -201,7 +215,10 @@ class Locations:
     # -- values ----------------------------------------------------------------------------
 
     def hold(self, key: str, nbytes: int, holder: Hashable, site: Site | None = None) -> Value:
-        """Keep a value, which may be new, for a holder. `site` has a complete copy."""
+        """Keep a large value alive for `holder`, such as a client or a task, and return it.
+
+        The value is registered if `key` is new. If `site` is given, it has a complete copy.
+        """
         value = self.values.get(key)
         if value is None:
             value = self.values[key] = Value(key, nbytes)
@@ -212,7 +229,7 @@ class Locations:
         return value
 
     def release(self, value: Value, holder: Hashable) -> None:
-        """Remove a holder; free the value if it was the last one."""
+        """Note that `holder` no longer needs a value; delete all copies if nobody else does."""
         value.holders.pop(holder, None)
         if value.holders or self.values.get(value.key) is not value:
             return
@@ -235,7 +252,11 @@ class Locations:
             self._replan(value)
 
     def add_reported_copy(self, value: Value, site: Site) -> None:
-        """Note a reported copy, unless an order to delete it may be on its way."""
+        """Note that `site` says it has a copy of a value.
+
+        If the site was told to delete that copy, the report may be outdated. It then counts
+        only if no other copy exists.
+        """
         if site.id not in value.dropped or not value.copies:
             self.add_copy(value, site)
         elif site.id not in value.copies and site.id not in value.arriving:
@@ -247,7 +268,10 @@ class Locations:
         self._replan(value)
 
     def lose_copy(self, value: Value, site: Site, cause: str) -> None:
-        """Forget a copy that cannot be read. If it was arriving, the site gets no other."""
+        """Forget the copy of a value at `site`, because it cannot be read for this `cause`.
+
+        If the copy was still arriving, the site counts as having no room for the value.
+        """
         was_arriving = site.id in value.arriving
         self._drop(value, site)
         self._replan(value, f"was lost on the host {site.host} ({cause})")
@@ -367,7 +391,11 @@ class Locations:
     # -- room --------------------------------------------------------------------------------
 
     def drop_spares(self, site: Site, needed: Container[str]) -> bool:
-        """Drop unused copies that other depots have, too; return whether there were any."""
+        """Delete a site's copies of values that other hosts have, too, to make room.
+
+        Values whose keys are in `needed`, or that are being read, stay. Return whether any copy
+        was deleted.
+        """
         keepers = {s for s in self.sites.values() if s.kind == "depot" and stays(s)} - {site}
         if not site.is_overfull:  # or it could drop what a full site has just passed on
             keepers = {each for each in keepers if not each.is_overfull}
@@ -382,7 +410,9 @@ class Locations:
         return bool(spares)
 
     def pass_on(self, site: Site, nbytes: int, needed: Container[str]) -> bool:
-        """Copy the oldest values of a full site to other depots, so that they become spare.
+        """Copy the oldest values of a full host to other hosts, so that it can delete them.
+
+        This moves about `nbytes`, and skips the values whose keys are in `needed`.
 
         Returns
         -------
@@ -415,7 +445,12 @@ class Locations:
     def hand_over(
         self, site: Site, controller_bytes_max: int
     ) -> Literal["done", "busy", "full"]:
-        """Move values that only leaving sites have to other depots, or to the controller."""
+        """Move the values of a leaving host that have no safe copy to other hosts.
+
+        The controller takes those that fit nowhere else, up to `controller_bytes_max`. Return
+        "done" if all values are safe, "busy" while some are on their way, and "full" if there
+        is no room for one.
+        """
         state: Literal["done", "busy", "full"] = "done"
         for value in list(site.values.values()):
             if any(map(stays, value.copies.values())):
@@ -465,7 +500,7 @@ def _unplan(transfer: Transfer) -> None:
 
 
 def stays(site: Site) -> bool:
-    """Return whether a copy at this site is safe from the departure of other hosts."""
+    """Return whether copies at `site` are safe: it is no client, and is not leaving or away."""
     return site.kind != "client" and not (site.is_leaving or site.is_away)
 
 

@@ -45,7 +45,11 @@ class MemoryLosses:
             self.note_success(task, engine, 0 if outputs is None else outputs.peak_memory or 0)
 
     def note_success(self, batch: Batch, engine: Engine, peak_bytes: int = 0) -> None:
-        """Handle placed tasks that have succeeded. Short ones do not know their peak."""
+        """Note that tasks have succeeded, to learn how much memory their function needs.
+
+        `peak_bytes` is the most memory that the engine used. It is 0 for short tasks, which are
+        not measured.
+        """
         if (throttles := self._planner.throttles).by_function:
             self._board.actions += throttles.note_success(batch, engine, peak_bytes)
 

@@ -1,4 +1,4 @@
-"""What a task requires of an engine. Tasks with equal needs share a lane of the `roster`."""
+"""What a task requires of an engine. Tasks with equal needs wait in the same queue."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ class Needs(NamedTuple):
 
     @property
     def is_planned(self) -> bool:
-        """Whether the `Planner` places such tasks."""
+        """Whether such tasks need the `Planner`, and cannot take just any engine with room.
+
+        Examples are retries, and tasks that reserve cores or memory.
+        """
         reserves = self.core_count or self.memory_bits or self.group or self.is_alone
         return bool(reserves or self.is_retry or self.is_timed or self.is_throttled)
 

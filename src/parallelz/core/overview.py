@@ -33,9 +33,10 @@ ONE_ENGINE = "was named alone"
 def overview(
     scheduler: Scheduler, now_s: float, client_of: Callable[[SessionId], str]
 ) -> Overview:
-    """Return what is running and what is waiting, without what only the controller knows.
+    """Return which tasks are running and waiting, as far as the scheduler knows.
 
-    `client_of` returns the displayed name of a client.
+    The controller fills in the remaining fields. `client_of` returns the displayed name of a
+    client.
     """
     roster, board = scheduler.roster, scheduler.board
     ready_count, queues = _queues(scheduler, now_s, client_of)
@@ -110,7 +111,11 @@ def _calls(batch: Batch | None, function_of: Callable[[Batch], str]) -> str:
 
 
 class _Wish(NamedTuple):
-    """The engines that the tasks of a lane could use; see `Overview`."""
+    """How many more engines the tasks of one queue could use, for adaptive scaling.
+
+    `step_count` is how many must start together to help one task. `is_outgrown` means that no
+    present host is large enough, or has enough time left.
+    """
 
     engine_count: int = 0
     step_count: int = 0

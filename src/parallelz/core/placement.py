@@ -31,7 +31,7 @@ class Candidate(Protocol):
 
 
 class Room(ABC):
-    """The engines with room, among those that may run the tasks of one lane.
+    """Chooses among the engines that can take another task from one queue.
 
     Parameters
     ----------
@@ -51,7 +51,11 @@ class Room(ABC):
 
     @abstractmethod
     def move(self, engine: Candidate, old: int, new: int) -> None:
-        """Update an engine whose rank changed from `old` to `new`; `engine.rank` is `new`."""
+        """Note that an engine's rank has changed from `old` to `new`.
+
+        The rank says how loaded it is: 0 is idle, higher is busier, and -1 means no room for
+        another task. `engine.rank` is already `new`.
+        """
 
     @abstractmethod
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
@@ -75,7 +79,7 @@ class LeastLoad(Room):
         self._lowest = 0  # all lower ranks are empty
 
     def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
+        """File an engine under its `new` rank, which grows with its load; -1 removes it."""
         if old >= 0:
             del self._by_rank[old][engine.id]
         if new >= 0:
@@ -85,7 +89,10 @@ class LeastLoad(Room):
             self._lowest = min(self._lowest, new)
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
+        """Return the least loaded engine other than `avoid`; None if none has room.
+
+        Only engines up to the rank `rank_max` count; 0 admits only idle ones.
+        """
         by_rank, lowest = self._by_rank, self._lowest
         while lowest < len(by_rank) and not by_rank[lowest]:
             lowest += 1
@@ -111,7 +118,7 @@ class _Listing(Room):
         self._idle: list[_Entry] = []
 
     def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
+        """Update the lists after an engine's rank has changed; 0 is idle, and -1 is full."""
         if old >= 0:
             entry = self._entries.pop(engine.id)
             for listed in (self._all,) if old else (self._all, self._idle):
@@ -122,7 +129,10 @@ class _Listing(Room):
                 insort(listed, entry)
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """Return the engine at a drawn place in the list, or the next if it is `avoid`."""
+        """Return an engine from the list, at a position that `draw` picks; None if none fits.
+
+        If that engine is `avoid`, return the next. If `rank_max` is 0, only idle engines count.
+        """
         listed = self._all if rank_max else self._idle
         if not listed:
             return None
@@ -149,7 +159,10 @@ class TwoBin(PlainRandom):
     """
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
+        """Return the less loaded of two random engines with room; None if there is none.
+
+        If `rank_max` is 0, only idle engines count. The engine `avoid` is never chosen.
+        """
         one = super().choose(rank_max, avoid)
         other = super().choose(rank_max, avoid)
         if one is None or other is None:
@@ -161,7 +174,10 @@ class Weighted(PlainRandom):
     """Chooses at random, with a probability proportional to 1 / (1 + rank)."""
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
+        """Return a random engine with room, preferring less loaded ones; None if there is none.
+
+        If `rank_max` is 0, only idle engines count. The engine `avoid` is never chosen.
+        """
         best: Candidate | None = None
         for _ in range(TRIES_MAX):
             drawn = super().choose(rank_max, avoid)

@@ -24,7 +24,7 @@ RATE_COUNT_MIN = 100
 
 
 class Tally:
-    """The tasks of one function, or of one map.
+    """The counts for the progress bar of one function, or of one map.
 
     Attributes
     ----------
@@ -64,7 +64,7 @@ class Tally:
 
 
 class Tallies:
-    """The tallies of all unfinished functions and maps, and of those that finished last."""
+    """The progress counts of all unfinished functions and maps, and of the latest finished."""
 
     def __init__(self) -> None:
         self._functions: dict[str, Tally] = {}
@@ -114,7 +114,11 @@ class Tallies:
     def _map_of(
         self, parent: Tally, client: SessionId, number: int, message: SubmitMessage
     ) -> Tally:
-        """Return the tally of a map, whose messages all have the same time of submission."""
+        """Return the progress counts of the map to which a message belongs, which may be new.
+
+        All messages of a map have the same time of submission. `parent` has the counts of the
+        function, and `number` is that of the message's first task.
+        """
         submitted_s, tally = self._latest_maps.get(client, (0.0, None))
         if tally is not None and tally.parent is parent and submitted_s == message.submitted_s:
             if not tally.left_count and tally in self._finished_maps:

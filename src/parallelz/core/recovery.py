@@ -60,7 +60,7 @@ LOST = "it ended before the controller was restarted, and its result was not kep
 
 
 class Claim(NamedTuple):
-    """An engine reports that it has started a task which is unknown here."""
+    """An engine's report that it has started a task which the restarted controller lacks."""
 
     session_id: SessionId
     run: int
@@ -98,7 +98,7 @@ class NumberRanges:
 
 
 class Recovery:
-    """Holds tasks until it is known whether they have started.
+    """Holds tasks back after a restart of the controller, until it is known which have started.
 
     Parameters
     ----------
@@ -177,12 +177,19 @@ class Recovery:
     # -- tasks -----------------------------------------------------------------------------
 
     def tells_apart(self, client: SessionId) -> bool:
-        """Return whether `takes` must get the new tasks of a client one by one."""
+        """Return whether the tasks that a client submits must be examined one by one.
+
+        That is so after a restart, while some of them may have started or ended already.
+        """
         is_returning = client in self._returning and not self.is_holding
         return is_returning or bool(self._claims.get(client))
 
     def takes(self, task: Batch) -> bool:
-        """Handle a new task from before the restart; return False if it should simply run."""
+        """Take over a submitted task that may have started before the controller's restart.
+
+        The task is held back, ended, or assigned to the engine that has it. Return False if
+        none of this applies, so that it should simply run.
+        """
         claims = self._claims.get(task.session_id)
         claim = None if claims is None else claims.pop(task.id, None)
         if claim is not None and self._settle(task, claim):
@@ -207,7 +214,10 @@ class Recovery:
         return self._board.tasks.alone(batch, task_id)
 
     def _held_in(self, session_id: SessionId, number: int, end: int) -> Iterator[Batch]:
-        """Yield the held batches in a range; those that are partly answered, task by task."""
+        """Yield a client's batches that wait for the recovery, from `number` to before `end`.
+
+        A batch is split into single tasks if the client already has some of its results.
+        """
         while number < end:
             batch = self._board.tasks.at(session_id, number)
             number = number + 1 if batch is None else batch.end
@@ -235,7 +245,10 @@ class Recovery:
     def _lose_started(
         self, task: Batch, error: ErrorInfo, engine_id: EngineId = NOWHERE
     ) -> bool:
-        """Count a lost run; return whether the task fails, because it has no retries left."""
+        """Handle a task whose engine was lost while it may have been running there.
+
+        Use up a retry and return False, or end the task with `error` and return True.
+        """
         task.run_count += 1
         warned = self._host_losses.get(error.evalue)
         if warned is not None and task.use_host_retry():
@@ -282,9 +295,10 @@ class Recovery:
         return False
 
     def ends_refused(self, task: Batch) -> bool:
-        """End a task that had refused an engine before the restart, if it must not run again.
+        """End a task that an engine refused before the restart, if it must not run again.
 
-        The earlier controller may have sent it on to an engine that is lost now.
+        The earlier controller may have sent it on to an engine that is lost now. Return whether
+        the task was ended.
         """
         if task.id not in self._adopted:
             return False
@@ -343,7 +357,10 @@ class Recovery:
         self._arrived(source)
 
     def _has_come_from(self, task: Batch, run: int) -> bool:
-        """Take a task away from an engine that only has an earlier run of it."""
+        """Take a task off its engine if another engine has reported the later attempt `run`.
+
+        Return whether that was the case.
+        """
         if task.state is not PLACED or task.placed_count >= run:
             return False
         assert task.engine_id is not None
@@ -439,7 +456,7 @@ class Recovery:
                     self._end_if_answered(task)
 
     def claiming_clients(self) -> list[SessionId]:
-        """Return the clients whose unknown tasks an engine has started."""
+        """Return the clients with tasks that engines have started but this controller lacks."""
         return list(self._claims)
 
     def clients_claimed_by(self, engine: SessionId) -> set[SessionId]:

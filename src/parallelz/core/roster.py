@@ -94,11 +94,17 @@ class Engine:
 
     @property
     def relieves_actors(self) -> bool:
-        """Whether tasks should wait for it or its replacement, and not run beside actors."""
+        """Whether tasks should wait for this engine instead of running on one with actors.
+
+        An engine that was told to exit counts, too, because its replacement may come.
+        """
         return self.is_dismissed or not (self.actor_count or self.is_draining)
 
     def warn_of_refusal(self, client: SessionId, error: ErrorInfo | None) -> list[Warn]:
-        """Return a warning, once per client, if it refused a task for a failed initializer."""
+        """Return a warning if this engine has refused a task because an initializer failed.
+
+        `error` is the reason of the refusal. Each client is warned only once.
+        """
         if (
             error is None
             or error.ename != InitializerFailed.__name__
@@ -113,7 +119,7 @@ class Engine:
         return [Warn(client, text)]
 
     def meets(self, needs: Needs) -> bool:
-        """Whether it may run tasks with these needs."""
+        """Return whether this engine may run tasks with these needs."""
         return (
             (needs.engine_ids is None or self.id in needs.engine_ids)
             and self.id not in needs.refused
@@ -147,12 +153,19 @@ class Lane:
         self.move(engine, engine.rank, -1)
 
     def move(self, engine: Engine, old: int, new: int) -> None:
-        """See `Room.move`."""
+        """Note that an engine's rank has changed: 0 is idle, higher is busier, and -1 is full.
+
+        Engines that this lane must not use are ignored.
+        """
         if not (self.is_planned or engine.id in self.barred or engine.id in self.spared):
             self.room.move(engine, old, new)
 
     def exclude(self, barred: frozenset[EngineId], spared: frozenset[EngineId]) -> None:
-        """Replace the engines that are barred, and those that are spared."""
+        """Set the engines that get no tasks from this lane.
+
+        `barred` are those on which the function keeps failing, and `spared` are those that are
+        reserved for actors.
+        """
         before, now = self.barred | self.spared, barred | spared
         for engine_id in () if self.is_planned else sorted(before ^ now):
             if (engine := self.engines.get(engine_id)) is not None:
@@ -161,7 +174,7 @@ class Lane:
         self.barred, self.spared = barred, spared
 
     def takers(self) -> list[Engine]:
-        """Return the engines that get its tasks when they have room."""
+        """Return the engines that get tasks from this lane whenever they have room."""
         return [e for e in self.engines.values() if e.takes_tasks and e.id not in self.spared]
 
 
@@ -239,7 +252,7 @@ class Roster:
         return engine
 
     def remove(self, engine: Engine, why: str) -> None:
-        """Remove an engine; remember why for the latest `GONE_COUNT_MAX`."""
+        """Remove an engine, and remember `why` it is gone, for later error messages."""
         self.note_gone(engine.id, why)
         del self.engines[engine.id]
         del self.by_session[engine.info.session_id]
@@ -275,7 +288,10 @@ class Roster:
             self._expected_actors.add(actor_id)
 
     def stop_expecting_actor(self, actor_id: TaskId) -> None:
-        """End that reservation, unless the engine has reported the actor."""
+        """End the reservation for an actor whose creating task has failed.
+
+        The reservation stays if the engine has already reported the actor.
+        """
         if actor_id in self._expected_actors:
             self.remove_actor(actor_id)
 
@@ -301,12 +317,18 @@ class Roster:
         self.spare_actors()
 
     def close_vacancies(self) -> None:
-        """Stop waiting for replacements, because none is coming."""
+        """Stop waiting for replacements of lost engines, because none is coming.
+
+        Tasks that have no other engine may then run on engines with actors.
+        """
         self.vacancies.clear()
         self.spare_actors()
 
     def spare_actors(self) -> None:
-        """Update which engines the lanes spare; call it if `relieves_actors` has changed."""
+        """Update which engines get no balanced tasks because they are reserved for actors.
+
+        Call this whenever `Engine.relieves_actors` may have changed.
+        """
         for lane in self.lanes.values():
             if self._reserved or lane.spared:
                 self._spare_in(lane)
@@ -328,7 +350,7 @@ class Roster:
     # -- lanes -----------------------------------------------------------------------------
 
     def lane_of(self, batch: Batch) -> Lane:
-        """Return the lane in which balanced tasks wait."""
+        """Return the queue for a batch of balanced tasks, which depends on their needs."""
         options = batch.options
         is_picky = options is not None and (
             options.labels
@@ -365,11 +387,15 @@ class Roster:
         return self.lane_for(needs)
 
     def key_of(self, batch: Batch) -> str:
-        """Return what identifies the function of tasks."""
+        """Return the key for a batch's function: its name, and for a lambda also its digest."""
         return key_of(self.function_of(batch), batch)
 
     def group_of(self, batch: Batch) -> str:
-        """Return which tasks count for the `max_running` of these; "" if they have none."""
+        """Return the name of the group of tasks that share this batch's `max_running`.
+
+        Examples are "of simulate" and "with the label 'db'". Return "" if the batch has no such
+        limit.
+        """
         options = batch.options
         if options is None or not options.running_count_max:
             return ""
@@ -396,15 +422,20 @@ class Roster:
         return self.lanes.get(needs) or self._new_lane(needs)
 
     def _step(self, name: str, need: float) -> float:
-        """Return the least amount that any engine has had and that is enough.
+        """Round the `need` for the resource `name` up to an amount that some engine has had.
 
-        So tasks that need slightly different amounts, such as estimates, share a lane.
+        If engines have 8 or 16, a need of 5.3 becomes 8. So tasks that need slightly different
+        amounts, such as estimates, share a queue.
         """
         amounts = self._amounts.get(name, ())
         return min((amount for amount in (0.0, *amounts) if amount >= need), default=need)
 
     def _note_amounts(self, resources: Mapping[str, float]) -> None:
-        """Add the amounts of a new engine, and move the tasks whose needs now round to them."""
+        """Record the resources of a new engine, and requeue the tasks that need them.
+
+        Needs are rounded up to the amounts that engines have, so a new amount can change a
+        task's queue.
+        """
         names = {name for name, has in resources.items() if has not in self._amounts[name]}
         for name in names:
             self._amounts[name].add(resources[name])
@@ -463,7 +494,7 @@ class Roster:
         return None if chosen is None else self.engines[chosen.id]
 
     def expect(self, count: int, now_s: float) -> None:
-        """Record that so many more tasks of a map are about to arrive."""
+        """Record that `count` more tasks of a map are about to arrive."""
         self._following = (count, now_s + PERIOD_MIN_S)
 
     def _following_count(self, now_s: float) -> int:
@@ -473,9 +504,11 @@ class Roster:
     def grant(
         self, engine: Engine, lane: Lane, batch: Batch, now_s: float, *, is_piped: bool
     ) -> int:
-        """Set an engine's credit; return how many tasks of a batch it should get, perhaps 0.
+        """Return how many tasks of a batch an engine should get now, which may be 0.
 
-        `is_piped`: other tasks need their results, and should not wait behind a stock of them.
+        This also sets the engine's credit: how many seconds of work it may get in advance.
+        `is_piped` means that other tasks need these results, so the engine gets only a few
+        tasks at a time.
         """
         self._stocked_task_s = 0.0
         task_s = self._durations.get(batch.digest)
@@ -526,13 +559,21 @@ class Roster:
         return count
 
     def _is_contested(self, engine: Engine, batch: Batch, now_s: float) -> bool:
-        """Whether the engine has just given up its stock, or another has for such a batch."""
+        """Return whether an engine should get only a little work in advance for now.
+
+        That is so if it has just had to give tasks back for more urgent ones, or if another
+        engine had to and `batch` is such urgent work.
+        """
         return now_s < self._contested_until_s and (
             now_s < engine.contested_until_s or self._comes_first(batch)
         )
 
     def _comes_first(self, batch: Batch) -> bool:
-        """Whether a batch should not wait for the tasks that engines have in stock."""
+        """Return whether a batch is more urgent than the tasks that engines got in advance.
+
+        It is if it is direct, has a higher priority, or has the same priority and another
+        client.
+        """
         if self._stocked_by is None:
             return False
         session_id, priority = self._stocked_by
@@ -667,7 +708,11 @@ class Roster:
     # -- what is stuck ---------------------------------------------------------------------
 
     def check_period_s(self) -> float:
-        """Return how often to call `stuck` and `surpluses`, which look at all engines."""
+        """Return the seconds between two checks for late or overloaded engines.
+
+        The checks (`stuck` and `surpluses`) look at all engines, so more engines make them
+        rarer.
+        """
         period_s = 2 * PREFETCH_S if self.idle_count else PERIOD_MIN_S
         return max(period_s, len(self.prefetching) * credit.MESSAGE_S)
 

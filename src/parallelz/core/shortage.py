@@ -39,7 +39,10 @@ class Shortage:
 
     @property
     def exists(self) -> bool:
-        """Whether a lane lacks engines, an engine a replacement, or a task perhaps a host."""
+        """Whether some tasks may lack a suitable engine or host, so that `check` is needed.
+
+        It is also true while a lost engine awaits its replacement.
+        """
         is_known = bool(self._seen or self._roster.vacancies) or self._board.planner.has_misfits
         return is_known or any(map(_is_short, self._roster.lanes.values()))
 
@@ -94,7 +97,10 @@ class Shortage:
                     self._told.add(client)
 
     def _why_misfit(self, task: Batch, lane: Lane, hosts: list[Host]) -> tuple[str, bool]:
-        """Return why a task waits unexpectedly ("": it does not), and whether it is in vain."""
+        """Return why none of the hosts can run a task, and whether that is final.
+
+        The text is "" if a host can run it, or will be able to when more engines have started.
+        """
         if large := [host for host in hosts if host.is_large_enough(task)]:
             engines = (
                 e for host in large for e in host.engines.values() if e.id in lane.engines

@@ -41,7 +41,10 @@ class EarlyStops:
     def add(
         self, source: SessionId, first: int, end: int, engine_ids: list[EngineId] | None
     ) -> None:
-        """Keep a client's order for consecutive tasks."""
+        """Keep a client's order to abort its tasks with numbers from `first` to before `end`.
+
+        With `engine_ids`, the order applies only to tasks for these engines.
+        """
         only = None if engine_ids is None else frozenset(engine_ids)
         for block, mask in _masks(first, end):
             bits = self._blocks.setdefault((source, block), {})
@@ -52,7 +55,10 @@ class EarlyStops:
     def add_below(
         self, number_end: int, source: SessionId, engine_ids: list[EngineId] | None
     ) -> None:
-        """Keep a client's order for all of its tasks with smaller numbers."""
+        """Keep a client's order to abort all of its tasks with numbers below `number_end`.
+
+        With `engine_ids`, the order applies only to tasks for these engines.
+        """
         only = None if engine_ids is None else frozenset(engine_ids)
         if not number_end:
             return
@@ -67,7 +73,7 @@ class EarlyStops:
     def take(self, batch: Batch) -> bool:
         """Return whether tasks that have just arrived must be aborted, and drop those orders.
 
-        No order may tell them apart.
+        Each order must cover either all tasks of the batch or none; `tells_apart` checks that.
         """
         source = batch.session_id
         orders = [
@@ -95,14 +101,17 @@ class EarlyStops:
         return any(0 < count < end - first for count in counts.values())
 
     def forget(self, source: SessionId) -> None:
-        """Drop all orders of a client."""
+        """Drop a client's orders to abort tasks that have not arrived yet."""
         self._below.pop(source, None)
         for key in [key for key in self._blocks if key[0] == source]:
             del self._blocks[key]
 
 
 def _masks(first: int, end: int) -> Iterator[tuple[int, int]]:
-    """Yield each block that has some of these numbers, with their bits."""
+    """Yield the task numbers from `first` to before `end` as pairs of block and bit mask.
+
+    A block has `BLOCK_BITS` numbers. The numbers 1 and 2 give ``(0, 0b110)``.
+    """
     while first < end:
         block, place = divmod(first, BLOCK_BITS)
         length = min(end - first, BLOCK_BITS - place)
@@ -158,10 +167,10 @@ def cancel(
 
 
 def follow_up(board: Board, engine: Engine, kept: Sequence[TaskId] = ()) -> None:
-    """Interrupt those tasks of a cancelled stock that turn out to have started.
+    """Interrupt the cancelled tasks on an engine that turn out to have started.
 
-    These are the ones that the engine has `kept`, and its first, because an engine cannot
-    answer while its task holds the GIL.
+    These are the tasks in `kept`, which the engine could not give back, and the first task in
+    its queue, because an engine cannot answer while its task holds the GIL.
     """
     current = engine.current
     if current is not None and current.stop is Stop.CANCEL:
@@ -183,9 +192,10 @@ def _find(
     source: SessionId,
     engine_ids: list[EngineId] | None,
 ) -> list[Batch]:
-    """Return batches of exactly the live tasks of an order, and keep it for those to come.
+    """Return batches of exactly the unfinished tasks that an abort or cancellation names.
 
-    Only the client of a task can stop it before it arrives.
+    For tasks that have not arrived yet, the order is kept in `early_stops`. Only the client of
+    a task (`source`) can stop it before it arrives.
     """
     found: list[Batch] = []
     reached: dict[SessionId, int] = {}  # a second lookup would split a batch that was found
@@ -206,7 +216,10 @@ def _find(
 
 
 def interrupt(board: Board, task: Batch, engine: Engine, grace_s: float) -> None:
-    """Interrupt a task if it runs, and recall what a kill of its engine would lose."""
+    """Interrupt a task; its engine is killed if it has not stopped after `grace_s` seconds.
+
+    If the task is running, the tasks behind it are taken back, because a kill would lose them.
+    """
     board.recall(engine, engine.placed if engine.current is task else [task])
     _order_stop(board, task, engine, grace_s)
 
@@ -220,7 +233,7 @@ def _order_stop(board: Board, task: Batch, engine: Engine, grace_s: float) -> No
 
 
 def postpone(board: Board, event: EnginePaused) -> None:
-    """Move the time limit, or the end of the grace, of the task on a paused engine."""
+    """Postpone the time limit or the kill of a task for as long as its engine is paused."""
     engine = board.roster.by_session.get(event.session_id)
     task = None if engine is None else engine.current
     if task is not None and task.id in board.alarms.by_task:

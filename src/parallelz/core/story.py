@@ -108,7 +108,7 @@ def _is_bound(batch: Batch) -> bool:
 
 
 def story_lines(scheduler: Scheduler, task_id: TaskId, now_s: float) -> list[StoryLine]:
-    """Return what happened to a task, oldest first, as far back as the story reaches."""
+    """Return the recorded changes of a task's state, oldest first, as lines for users."""
     lines = [
         StoryLine(
             now_s - line.now_s, line.start.value, line.finish.value, line.cause, line.engine_id
@@ -260,7 +260,7 @@ def why_queued(scheduler: Scheduler, place: Lane | Engine, now_s: float) -> str:
 
 
 def _why_planned(scheduler: Scheduler, task: Batch, lane: Lane, now_s: float) -> str:
-    """Return which need of a task in a planned lane is not met now."""
+    """Return why a task with special needs cannot start now, such as too little memory."""
     planner, needs, group = scheduler.board.planner, options_of(task), lane.needs.group
     if planner.hosts.is_full(group, task):
         count = planner.hosts.groups[group].total()
@@ -368,7 +368,10 @@ def _busy(engine: Engine, now_s: float) -> str:
 def _tasks_before(
     batches: Iterable[Batch], batch: Batch, before_count: int
 ) -> list[tuple[Digest, int]]:
-    """Return the tasks before one that has `before_count` others before it in its batch."""
+    """Return the tasks that are ahead of one task in `batches`, as digests with counts.
+
+    That task is in `batch`, where `before_count` others are ahead of it.
+    """
     others = takewhile(lambda other: other is not batch, batches)
     before = [(other.digest, other.count) for other in others]
     return [*before, (batch.digest, before_count)] if before_count else before
@@ -434,7 +437,10 @@ def left_s(roster: Roster, engine: Engine, tasks: Tasks, now_s: float) -> float 
 def start_in_s(
     roster: Roster, engines: Iterable[Engine], before: Tasks, now_s: float
 ) -> float | None:
-    """Return when a task should start that is behind others in the queue of these engines."""
+    """Return in how many seconds a task should start on one of these engines, or None.
+
+    `before` has the tasks that are queued ahead of it. None means that a duration is unknown.
+    """
     free_s: list[float] = []
     for engine in engines:
         placed = [(batch.digest, batch.count) for batch in engine.placed]

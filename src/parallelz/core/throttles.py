@@ -39,7 +39,7 @@ OTHERS_REMEDY = "Submit it when they have finished, or make it smaller"
 
 @dataclass(slots=True)
 class Throttle:
-    """What the kills have shown about one function."""
+    """How many tasks of one function each host may run, after kills for lack of memory."""
 
     host: Host  # of the latest kill
     limits: dict[HostKey, int] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class Throttle:
 
 
 class Throttles:
-    """The throttles of all functions, by `Roster.key_of`."""
+    """Limits how many tasks of a function run at once on a host where memory has run out."""
 
     def __init__(self, roster: Roster, hosts: Hosts) -> None:
         self._roster = roster
@@ -110,7 +110,11 @@ class Throttles:
             throttle.warn_s = min(throttle.warn_s, now_s + WARNING_DELAY_S)
 
     def note_success(self, task: Batch, engine: Engine, peak_bytes: int) -> list[Warn]:
-        """Return the warnings that have waited for the size of a whole task; 0: unknown."""
+        """Note that a task has succeeded, and return the warnings that waited for its size.
+
+        Such a warning recommends a value for `memory`. `peak_bytes` is the most memory that the
+        engine used, or 0 if that is unknown.
+        """
         function = self._roster.key_of(task)
         throttle = self.by_function.get(function)
         if throttle is None or not throttle.unwarned:
@@ -121,7 +125,7 @@ class Throttles:
         return _warnings(function, throttle)
 
     def settle(self, now_s: float) -> list[Warn]:
-        """End the throttles of functions without tasks; return the warnings that are due."""
+        """Lift the limits of functions that have no tasks left; return the warnings now due."""
         warnings: list[Warn] = []
         roster = self._roster
         if now_s >= self.others_until_s:
@@ -144,7 +148,10 @@ class Throttles:
         return None if throttle is None else throttle.limits.get(host.key)
 
     def is_full(self, function: str, host: Host, lent: Iterable[Engine] = ()) -> bool:
-        """Return whether a host runs as many as it may, apart from tasks on `lent` engines."""
+        """Return whether a host runs as many tasks of a function as its memory allows.
+
+        Tasks on the engines in `lent` do not count, because they only wait for other tasks.
+        """
         if (limit := self.limit(function, host)) is None:
             return False
         count = self._count(function, host.engines.values()) - self._count(function, lent)
@@ -155,7 +162,7 @@ class Throttles:
         return sum(function in map(key_of, engine.placed) for engine in engines)
 
     def is_clear_for(self, task: Batch, host: Host, now_s: float) -> bool:
-        """Return whether the retry of a victim may start on a host."""
+        """Return whether a task that was killed for lack of memory may run again on a host."""
         placed = [other for engine in host.engines.values() for other in engine.placed]
         if now_s < self.others_until_s:
             return not placed
@@ -163,7 +170,7 @@ class Throttles:
         return not any(other.runs_alone or key_of(other) == key_of(task) for other in placed)
 
     def why_waiting(self, task: Batch, hosts: list[Host]) -> str:
-        """Return how a kill keeps a ready task off these hosts; "" if it does not."""
+        """Return why a ready task waits because memory has run out on these hosts, or ""."""
         if task.runs_alone:
             return "it was killed for lack of memory, and waits until it can run alone"
         function = self._roster.key_of(task)
