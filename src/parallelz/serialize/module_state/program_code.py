@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
 import warnings
 from collections import defaultdict
 from collections.abc import Collection, Iterator
@@ -52,6 +53,15 @@ class ProgramCode:
     def calls(self, function: FunctionType) -> bool:
         """Return whether the program mentions a function, unless that is the mapped one."""
         return function.__name__ in self._words and function.__name__ != self._mapped_name
+
+    @cached_property
+    def has_tried_tasks(self) -> bool:
+        """Whether the program may have run the tasks' code: ``f(0)``, or ``map(lab.f, xs)``."""
+        name = re.escape(self._mapped_name)
+        call = re.compile(rf"(?<!def )\b{name}\(|(?<![\w.])map\(\s*[\w.]*\b{name}\b")
+        return any(map(call.search, script_texts())) or any(
+            map(self.calls, self._tasks.functions)
+        )
 
     def passes_arguments(self, function: FunctionType) -> bool:
         """Return whether the program may pass arguments to a function: ``load("a.npy")``.

@@ -11,7 +11,7 @@ import pytest
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 LAB = """
-import functools, numpy
+import functools, heapq, numpy
 STEPS, RANK, CALLS, FOUND, ARCHIVE, VERBOSE = 1, None, 0, [], [], False
 TABLE = numpy.zeros(50_000)
 def scaled(x): return STEPS * x
@@ -41,6 +41,10 @@ SLOTS.rate = 1
 def everything(_):
     objects = Plain.rate, PLAIN.rate, SLOTS.rate, [*OPTIONS], [*ARCHIVE], float(SMALL[0])
     return STEPS, objects, INNER(), defaults(), dict(vars(defaults))
+COUNTS, BEST = numpy.zeros(4), []
+def tally(x):
+    numpy.add.at(COUNTS, x, 1)
+    heapq.heappush(BEST, x)
 def keep(x): store().append((x, VERBOSE)[0])
 """
 
@@ -71,6 +75,9 @@ PROGRAMS = {
     "each kind of change is noticed after a map without any": """
         from parallelz.client.wire.outgoing.view_changes import ViewChanges
         cell = "INNER.__closure__[0].cell_contents"
+        def edit():  # shows that the program fills these, which the strings below would hide
+            lab.ARCHIVE.append(2)
+            lab.OPTIONS["b"] = lab.SMALL[0] = 2
         for change, undo in [
             ("STEPS = 2", "STEPS = 1"),
             ("Plain.rate = 2", "Plain.rate = 1"),
@@ -116,6 +123,13 @@ PROGRAMS = {
         assert [one(count), one(count)] == [1, 2]
         engine["limit"] = 4
         assert one(small) == 4
+    """,
+    "what tasks collect through a library stays on their engine": """
+        lab.tally(0)
+        with warns("lab.COUNTS|lab.BEST"):
+            lv.map_sync(lab.tally, [1, 2])
+        state = engine.apply_sync(eval, "lab.COUNTS.tolist(), lab.BEST", {"lab": lab})
+        assert state == ([0, 1, 1, 0], [1, 2])
     """,
     "what tasks set, count and collect stays on their engine": """
         lab.search(0)

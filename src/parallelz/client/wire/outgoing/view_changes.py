@@ -22,7 +22,7 @@ from parallelz.serialize.module_state.withholding import Withheld
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.system.imports import snapshots
 from parallelz.system.imports.baseline import Baseline
-from parallelz.system.imports.places import ATTRIBUTE, FIELD
+from parallelz.system.imports.places import ATTRIBUTE, FIELD, Absent
 from parallelz.system.imports.snapshots import Change
 
 SPARE_BYTES = 64 * 1024  # of the history's limit, for the rest of the patch and initializers
@@ -98,7 +98,24 @@ class ViewChanges(ModuleChanges):
                 continue
             if why := self._why_of_engines(change):
                 withheld[change] = why
+            elif self._may_be_filled_by_tasks(change):
+                withheld[change] = Withheld("its tasks may fill it there", is_doubtful=True)
         return withheld
+
+    def _may_be_filled_by_tasks(self, change: Change) -> bool:
+        """Return whether the tasks use an object that was filled by code that cannot be found.
+
+        The program has tried a function that runs ``numpy.add.at(COUNTS, x, 1)`` or
+        ``heapq.heappush(BEST, x)``. If that change were sent, the tasks would add to a copy,
+        and the engine's own `COUNTS` would stay empty.
+        """
+        is_in_place = change.place[0] not in (ATTRIBUTE, FIELD) or change.value is change.old
+        is_setting = type(change.node.value) is dict and change.old is not Absent
+        if not is_in_place or is_setting:  # ``options["dt"] = 2``
+            return False
+        if not self._tasks.users_of(change) or self._program.assigns(change):
+            return False
+        return self._program.has_tried_tasks  # otherwise it is a setting: ``model.fit(data)``
 
     def _why_of_engines(self, change: Change) -> Withheld | None:
         """Return why a change is withheld if the tasks count or collect in that variable.
