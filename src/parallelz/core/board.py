@@ -244,7 +244,11 @@ class Board:
         )
 
     def adopt(self, task: Batch, engine: Engine, run: int) -> None:
-        """Place a waiting task first on the engine that started it before the restart."""
+        """Record that an engine still has a task that it started before a controller restart.
+
+        The task goes to the front of the engine's queue, and is not sent again. `run` is the
+        number of the attempt, as the engine has reported it.
+        """
         options = task.options
         if options is not None and options.engine_ids is not None:
             task.engine_ids = tuple(options.engine_ids)

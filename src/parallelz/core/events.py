@@ -104,7 +104,7 @@ class ClientReturns(Item, frozen=True):
 
 
 class ClientReturned(Item, frozen=True):
-    """From now on, everything that this client sends is new."""
+    """A reconnected client has repeated its earlier messages; all further ones are new."""
 
     session_id: SessionId
 

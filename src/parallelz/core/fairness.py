@@ -52,7 +52,7 @@ class Shares:
         self._used_s[session_id] = used_s + expected_s
 
     def charge(self, session_id: SessionId, more_s: float) -> None:
-        """Advance a client's clock by the time that a task ran longer than expected."""
+        """Add to a client's used engine time the seconds by which a task overran."""
         if session_id in self._used_s:
             self._used_s[session_id] += more_s
 

@@ -81,7 +81,7 @@ class Headroom:
         self._requests.append(MeasureHost([*host.engines]))
 
     def take_requests(self) -> list[Action]:
-        """Return the requests since the last call."""
+        """Return the requests to measure hosts that were made since the last call."""
         requests, self._requests = self._requests, []
         return requests
 

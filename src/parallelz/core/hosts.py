@@ -137,7 +137,10 @@ class Host:
         return -(-self._excess(tasks) // self.core_count)
 
     def owed_count_with(self, tasks: Iterable[Batch]) -> int:
-        """Return `owed_count` of these tasks together with the booked ones."""
+        """Return how many engines must stay idle so that these tasks get their cores.
+
+        Unlike `owed_count`, this includes what the running tasks have reserved.
+        """
         return -(-(self._booked_excess + self._excess(tasks)) // self.core_count)
 
     def _excess(self, tasks: Iterable[Batch]) -> int:

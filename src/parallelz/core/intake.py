@@ -276,7 +276,7 @@ class Intake:
         self._board.settle(self._board.fetches, event.task_id, news)
 
     def await_inputs(self, event: InputLost) -> None:
-        """Recall a task that must wait for its inputs again, and the tasks behind it."""
+        """Take back from its engine a task whose input is lost, and the tasks behind it."""
         task = self._tasks.find(event.task_id)
         if task is not None and task.engine_id is not None and task.placed_count == event.run:
             engine = self._roster.engines[task.engine_id]

@@ -122,7 +122,7 @@ class Fetch(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """Tell a site to delete its copy of a value, or to stop fetching it."""
+    """An action for the controller: tell `site` to delete a value, or to stop fetching it."""
 
     site: Site
     key: str
@@ -465,7 +465,7 @@ class Locations:
         return state
 
     def left_to_controller(self, site: Site) -> list[Value]:
-        """Return the values of a leaving site that only the controller will have."""
+        """Return the values of a leaving host whose only safe copy is the controller's."""
         return [
             value
             for value in site.values.values()

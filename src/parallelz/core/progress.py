@@ -46,7 +46,7 @@ class Tally:
         self.mark = self.next_mark = (0.0, 0)
 
     def begin(self, now_s: float) -> None:
-        """Start the clock, unless it runs, because a task has reached an engine."""
+        """Start measuring the elapsed time when the first task reaches an engine."""
         if self.began_s is None:
             self.began_s = now_s
             self.mark = self.next_mark = (now_s, self.total - self.left_count)

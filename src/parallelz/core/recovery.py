@@ -207,7 +207,7 @@ class Recovery:
         return True
 
     def _held_task(self, task_id: TaskId) -> Batch | None:
-        """Return a task as a batch of one, if it is held."""
+        """Return a task as a batch of one if it waits for the recovery; otherwise None."""
         batch = self._board.tasks.find(task_id)
         if batch is None or batch.hold is None or batch.state is not WAITING:
             return None
@@ -397,7 +397,7 @@ class Recovery:
         self.is_needed = True
 
     def finish(self, event: TaskFinished, source: SessionId) -> None:
-        """End a held task with a result from an engine that has left."""
+        """End a task that waits for the recovery with a result from a departed engine."""
         task = self._held_task(event.task_id)
         if task is None or not task.ends_by(event.status):
             return
@@ -460,7 +460,7 @@ class Recovery:
         return list(self._claims)
 
     def clients_claimed_by(self, engine: SessionId) -> set[SessionId]:
-        """Return the clients whose unknown tasks this engine has started."""
+        """Return the clients with tasks that `engine` has started but the controller lacks."""
         return {
             client
             for client, claims in self._claims.items()

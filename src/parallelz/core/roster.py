@@ -587,10 +587,11 @@ class Roster:
         return credit.pause_s(self.load_count * self._stocked_task_s, len(self.engines))
 
     def overtaken_by(self, batch: Batch, now_s: float) -> list[Engine]:
-        """Return engines that should give back their stock of tasks for a new batch.
+        """Return the engines that should give back their queued tasks to let `batch` go first.
 
-        It should not wait for tasks of another client, or of a lower priority, nor if it is
-        direct. For a while, these engines get no stock, so that the next one needs no recall.
+        The batch should not wait for tasks of another client or of a lower priority, and a
+        direct task should not wait at all. For a while, these engines get little work in
+        advance, so that the next such batch needs no recall.
         """
         if not self._comes_first(batch):
             return []
@@ -673,7 +674,7 @@ class Roster:
             self._durations[digest] = before_s + weight * (duration_s - before_s)
 
     def sort(self, engine: Engine) -> None:
-        """Update an engine's rank, and wake its lanes if it has room."""
+        """Update how much room an engine has, so that it gets tasks if it has any."""
         rank = self._rank_of(engine)
         if rank != engine.rank:
             self._set_rank(engine, rank)
@@ -733,7 +734,7 @@ class Roster:
         return found
 
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
-        """Return the busiest engines, and how many of their last tasks idle ones should get."""
+        """Return the busiest engines, each with the number of tasks to pass to idle ones."""
         found: list[tuple[float, Engine]] = []
         cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
         is_wanted = self.idle_count and not self._following_count(now_s)

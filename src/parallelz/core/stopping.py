@@ -91,7 +91,7 @@ class EarlyStops:
         return any(only is None or _bound_for(batch, only) for only in orders)
 
     def tells_apart(self, source: SessionId, first: int, end: int) -> bool:
-        """Whether an order is for some of these consecutive tasks, but not for all."""
+        """Return whether an abort covers some, but not all, tasks in `range(first, end)`."""
         if any(first < below < end for below in self._below.get(source, {}).values()):
             return True
         counts = Counter[EngineIds]()
