@@ -51,7 +51,7 @@ class StoredFile(NamedTuple):
 
 
 class ArgumentFiles:
-    """Writes, finds and removes numbered files.
+    """Keeps large arguments of tasks in numbered files, which a thread writes and removes.
 
     Parameters
     ----------
@@ -72,11 +72,14 @@ class ArgumentFiles:
         self._is_over = False
 
     def put(self, number: int, head: bytes, blobs: Sequence[Buffer]) -> None:
-        """Write a file soon; see `written`."""
+        """Have the thread write the file `number`; `written` reports when it is done.
+
+        The file consists of `head`, which describes the content, followed by the `blobs`.
+        """
         self._do(partial(self._write, number, head, blobs))
 
     def remove(self, numbers: Sequence[int]) -> None:
-        """Remove files soon."""
+        """Have the thread remove the files with these numbers."""
         self._do(partial(self._remove, numbers))
 
     def stored(self) -> Iterator[StoredFile]:

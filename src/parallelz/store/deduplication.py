@@ -29,7 +29,7 @@ class Extent(NamedTuple):
 
 
 class Deduplicator:
-    """Collects the bytes that it has not seen before.
+    """Stores repeated parts of pickles only once, and describes each pickle as byte ranges.
 
     Attributes
     ----------
@@ -42,7 +42,10 @@ class Deduplicator:
         self._known: dict[Digest, Extent] = {}
 
     def add_buffer(self, buffer: memoryview) -> list[Extent]:
-        """Add bytes that are shared as a whole or not at all, such as those of an array."""
+        """Store a buffer unless an equal one is stored, and return where its bytes are.
+
+        This is for data that repeats as a whole or not at all, such as that of an array.
+        """
         new = Extent(len(self.blobs), 0, buffer.nbytes)
         found = self._known.setdefault(digest_of([buffer]), new)
         if found is new:
@@ -50,7 +53,7 @@ class Deduplicator:
         return [found]
 
     def add_pickle(self, pickled: memoryview) -> list[Extent]:
-        """Add bytes of which any part may be shared."""
+        """Store the parts of a pickle that are new, and return the ranges that make it up."""
         blob, extents = bytearray(), list[Extent]()
         for chunk in _chunks_of(pickled):
             found = self._known.get(digest := digest_of([chunk]))
@@ -67,7 +70,10 @@ class Deduplicator:
 
 
 def restored(extents: Sequence[Extent], blob: Callable[[int], Frame]) -> Frame:
-    """Return the bytes for which a `Deduplicator` has returned these extents."""
+    """Put the original bytes together from the ranges that a `Deduplicator` has returned.
+
+    `blob` returns the stored blob with a given number.
+    """
     if len(extents) == 1:
         number, start, end = extents[0]
         return blob(number)[start:end]  # no copy, if that is all of it

@@ -44,9 +44,10 @@ class _Entry(NamedTuple):
 
 
 class Folding:
-    """Tracks the size of the journal, and when to fold it.
+    """Tracks the size of the journal, and decides when to turn its entries into rows.
 
-    All times are in seconds, by any one clock.
+    The journal is where the history first appends what arrives. All times are in seconds, by
+    any one clock.
     """
 
     def __init__(self) -> None:
@@ -62,7 +63,10 @@ class Folding:
     def appended(
         self, record_count: int, nbytes: int, now_s: float, frames_bytes: int = 0
     ) -> None:
-        """Record a new entry."""
+        """Note a new journal entry with `record_count` records that take `nbytes`.
+
+        `frames_bytes` is the size of its large items, which are stored in separate files.
+        """
         self._entries.append(_Entry(now_s, record_count, nbytes, frames_bytes))
         self.frames_bytes += frames_bytes
         self._record_count += record_count
@@ -91,7 +95,7 @@ class Folding:
         return self._bytes + self.frames_bytes >= BUSY_BYTES_MIN
 
     def due_s(self) -> float:
-        """Return when to fold entries if nothing arrives until then."""
+        """Return when to turn the journal's entries into rows if nothing more arrives."""
         if not self._entries:
             return math.inf
         if self.is_full:

@@ -1,4 +1,4 @@
-"""The interface of all stores, and all that they do alike on their `tables`."""
+"""The base class of all history databases, with the logic that they have in common."""
 
 from __future__ import annotations
 
@@ -82,14 +82,17 @@ class Run(NamedTuple):
 
 
 class RecordedRun(NamedTuple):
-    """One run of a cluster."""
+    """One life of a cluster from start to stop, as the history has recorded it."""
 
     number: int
     started_s: float
     next_s: float | None  # when the next run started; None: this is the latest
 
     def submission_times(self) -> tuple[float, float]:
-        """Return between which times its tasks were submitted, by any clock."""
+        """Return the earliest and the latest time at which this run's tasks were submitted.
+
+        The range has a margin, because the clocks of clients may be wrong.
+        """
         end_s = time.time() if self.next_s is None else self.next_s
         return self.started_s - CLOCK_SKEW_S, end_s + CLOCK_SKEW_S
 
@@ -104,7 +107,7 @@ class EngineChange(NamedTuple):
 
     @property
     def has_left(self) -> bool:
-        """Whether `changed_s` is when it left."""
+        """Whether the engine has left the cluster; `changed_s` is then the time of that."""
         return bool(self.cause)
 
 
@@ -161,12 +164,14 @@ class Store(ABC):
         """Close the database. The store cannot be used afterwards."""
 
     def _register(self, tables: Tables, run: Run, started_s: float) -> int:
-        """Return the number of a run, and add the run if it is new."""
+        """Return the database's number for a life of the cluster; add it if it is new."""
         tables.execute(_PUT_RUN, *run, started_s)
         return tables.number("SELECT run FROM runs WHERE key = ?", run.key)
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """Continue a run or begin a new one, which ends the pending tasks of earlier runs.
+        """Begin to record a life of the cluster (`run`), or continue it after a restart.
+
+        If it is new, the tasks that earlier lives have left pending are marked as lost.
 
         Returns
         -------
@@ -186,10 +191,11 @@ class Store(ABC):
         return count
 
     def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """Return the limits of this run, and remember its size limit for later runs.
+        """Return the history's limits to use now, and store the size limit for later starts.
 
-        See `HistoryOptions.following`. Databases have the limit in `runs.max_bytes`, where 0
-        means that there was none, and NULL that it is unknown.
+        `HistoryOptions.following` combines `wanted` with the limit of the last start. Databases
+        have that limit in `runs.max_bytes`, where 0 means that there was none, and NULL that it
+        is unknown.
         """
         with self._tables(writes=True) as tables:
             last = tables.execute(_LAST_LIMIT, self._cluster).fetchone()
@@ -206,7 +212,7 @@ class Store(ABC):
             return tables.number("SELECT max(pickle_version) FROM runs")
 
     def end_run(self, now_s: float) -> int:
-        """Mark the pending tasks of this run as lost; return their number."""
+        """Mark the tasks that are pending when the cluster stops as lost; return how many."""
         with self._tables(writes=True) as tables:
             return _end_as_lost(tables, CLUSTER_STOPPED, now_s, "run = ?", self._run_number)
 
@@ -236,7 +242,10 @@ class Store(ABC):
         return None
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
-        """Apply the records of `journaled` to its run and delete it, in one transaction."""
+        """Turn journal entries into rows and delete the entries, in one transaction.
+
+        `records` are the decoded records of the entries in `journaled`.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
     def hurry(self) -> None:  # noqa: B027 - most stores have nothing to put off
@@ -247,7 +256,11 @@ class Store(ABC):
         return True
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
-        """Return a page of `pending` tasks, with all that is needed to run them."""
+        """Return a page of unfinished tasks, with all that a new controller needs to run them.
+
+        `after` is 0 for the first page, and otherwise the `next` of the previous page. A page
+        ends when its arguments exceed `bytes_max`.
+        """
         records, next_place = self.pending(after, bytes_max)
         tasks = [*map(task_from, records)]
         functions = self.functions([*dict.fromkeys(task.digest for task in tasks)])
@@ -286,7 +299,7 @@ class Store(ABC):
         return found, 0
 
     def engines(self) -> tuple[list[EngineInfo], int]:
-        """Return the present engines of this run, and the first unused engine id."""
+        """Return the engines that the running cluster has, and the first unused engine id."""
         statement = (
             "SELECT engine_id, cause, info FROM engines WHERE run = ? ORDER BY engine_id"
         )
@@ -326,7 +339,7 @@ class Store(ABC):
         return sum(counts.values())
 
     def runs(self) -> list[RecordedRun]:
-        """Return the runs of this cluster, the latest first."""
+        """Return each recorded life of this cluster, from start to stop, the latest first."""
         runs: list[RecordedRun] = []
         with self._tables() as tables:
             statement = f"SELECT run, started {_OWN_RUNS} ORDER BY run DESC"
@@ -337,7 +350,10 @@ class Store(ABC):
         return runs
 
     def engine_changes(self, run: int | None = None) -> list[EngineChange]:
-        """Return when the engines of a run joined or left; None: of all runs."""
+        """Return when each engine joined or, if it has left, when it left.
+
+        `run` selects one life of the cluster by its number; None selects all.
+        """
         statement = (
             f"SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE {_of(run)}"
         )
@@ -345,7 +361,7 @@ class Store(ABC):
             return [EngineChange(*row) for row in tables.execute(statement)]
 
     def _tasks_of(self, run: int | None) -> str:
-        """Return SQL: whether a task belongs to a run; None: to any."""
+        """Return an SQL condition for the tasks of one life of the cluster; None: of all."""
         return _of(run)
 
     def delete(self, condition: Condition) -> int:
@@ -488,7 +504,10 @@ def scan(
     keys: Sequence[str],
     run: int | None = None,
 ) -> Iterator[dict[str, object]]:
-    """Yield the records of any number of matching tasks, given a method like `Store.page`."""
+    """Yield all tasks that match a query, as dictionaries, fetching them page by page.
+
+    `page` is a function like `Store.page`, and gets the other arguments.
+    """
     rest = None
     while True:
         records, rest = page(query, keys, run, rest)
@@ -498,12 +517,15 @@ def scan(
 
 
 def _of(run: int | None) -> str:
-    """Return SQL: whether a row belongs to a run; None: to any."""
+    """Return an SQL condition for the rows of one life of the cluster; None: of all."""
     return "TRUE" if run is None else f"run = {run:d}"
 
 
 def _end_as_lost(tables: Tables, why: str, now_s: float, which: str, *values: object) -> int:
-    """End the pending tasks that meet a condition with these values; return their number."""
+    """Mark pending tasks as lost, with the message `why`; return how many there were.
+
+    `which` is an SQL condition that selects the tasks, and `values` are its parameters.
+    """
     where = f"WHERE status = '{PENDING}' AND {which}"
     count = tables.number(f"SELECT sum(coalesce(count, 1)) FROM task_rows {where}", *values)
     tables.execute(f"{_END_LOST} {where}", why, now_s, now_s, *values)

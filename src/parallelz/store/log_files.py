@@ -30,7 +30,7 @@ Stored = tuple[bytes, Sequence[Frame]]
 
 
 class Location(NamedTuple):
-    """Where the body of a record is."""
+    """The file and position of a stored result or call, with its size and checksum."""
 
     file: str
     offset: int
@@ -42,7 +42,11 @@ class Location(NamedTuple):
 def records_in(
     file: BufferedReader, name: str, offset: int, size: int
 ) -> Iterator[tuple[bytes, Location]]:
-    """Yield the key and location of each record from `offset` on, with the file at its body."""
+    """Yield the key and location of each record in a log file, from `offset` to `size`.
+
+    At each yield, the file is positioned at the record's content. `name` is the file name to
+    put into the locations. Records with a damaged header are skipped.
+    """
     file.seek(offset)
     while len(header := file.read(_HEADER.size)) == _HEADER.size:
         _, key, frame_count, nbytes, checksum, header_checksum = _HEADER.unpack(header)
@@ -57,7 +61,10 @@ def records_in(
 
 
 def pieces_of(key: bytes, data: bytes, frames: Sequence[Frame]) -> list[Frame]:
-    """Return the bytes of a record, without copying its content."""
+    """Return the buffers to append to a log file in order to store `data` under `key`.
+
+    They are a header with checksums, the `frames` and `data`; the content is not copied.
+    """
     body: list[Frame] = [data]
     if frames:
         views = [memoryview(frame).cast("B") for frame in frames]
@@ -68,7 +75,10 @@ def pieces_of(key: bytes, data: bytes, frames: Sequence[Frame]) -> list[Frame]:
 
 
 def read_body(file: BinaryIO, location: Location) -> Stored | None:
-    """Read a body from the position of the file; return None if it is damaged."""
+    """Read the data and frames of a log file's record; return None if they are damaged.
+
+    The file must already be positioned at `location`.
+    """
     table = file.read(8 * location.frame_count)
     lengths = [length for (length,) in struct.iter_unpack("<Q", table[: len(table) // 8 * 8])]
     data_bytes = location.nbytes - len(table) - sum(lengths)

@@ -69,12 +69,12 @@ class MemoryStore(SqliteStore):
         return True
 
     def apply(self, records: Sequence[Record]) -> None:
-        """See `Store.apply`."""
+        """Store all of these records or none, then evict the oldest tasks beyond the limits."""
         super().apply(records)
         self._evict()
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
-        """See `Store.fold`."""
+        """Turn journal entries into rows, then evict the oldest tasks beyond the limits."""
         super().fold(journaled, records)
         self._evict()
 
@@ -91,7 +91,10 @@ class MemoryStore(SqliteStore):
                 tables.delete_unused_values()
 
     def _exceeded(self) -> HistoryOptions | None:
-        """Return nine tenths of a limit that is exceeded, if any."""
+        """Return the limit to shrink to if the store is too full, and otherwise None.
+
+        It is nine tenths of the exceeded limit, so that the next task does not exceed it again.
+        """
         with self._tables() as tables:
             if self._pruning.count(tables, self._count_max) > self._count_max:
                 return HistoryOptions(max_count=self._count_max * 9 // 10, max_bytes=None)

@@ -32,7 +32,7 @@ WHERE msg_id > absent.client_uuid || '-' AND msg_id < absent.client_uuid || '.'"
 
 
 class Old(NamedTuple):
-    """A task that has ended, or the first tasks of a slice."""
+    """A row of finished tasks that can be deleted to make room, with its sizes."""
 
     rowid: int
     record_bytes: int
@@ -64,7 +64,7 @@ class Pruning(ABC):
 
     @abstractmethod
     def count(self, tables: Tables, count_max: int) -> int:
-        """Return the number of tasks, or an upper bound of it if that is within the limit."""
+        """Return the number of stored tasks; an upper bound will do if it is in `count_max`."""
 
     @abstractmethod
     def size(self, tables: Tables) -> int:
@@ -72,10 +72,13 @@ class Pruning(ABC):
 
     @abstractmethod
     def forgot(self, tables: Tables, doomed: list[Old], *, keeps_rows: bool) -> None:
-        """Record that what `doomed` has returned was deleted."""
+        """Update the counts after the tasks in `doomed` have been deleted.
+
+        With `keeps_rows`, only their data was deleted, such as arguments and results.
+        """
 
     def forget_count(self) -> None:
-        """Measure again the next time, because tasks were deleted in another way."""
+        """Discard the cached counts, because tasks were deleted by other means than pruning."""
         self._row_count = None
 
     def _bytes_elsewhere(self, tables: Tables) -> int:
@@ -85,7 +88,10 @@ class Pruning(ABC):
     def doomed(
         self, tables: Tables, limits: HistoryOptions, now_s: float
     ) -> tuple[list[Old], bool]:
-        """Return some tasks to forget, if any, and whether to delete only their data."""
+        """Return the next tasks to delete so that the history keeps its limits, if any.
+
+        The second value is True if only their data, such as arguments and results, should go.
+        """
         if limits.max_age_s is not None:
             until_s = now_s - limits.max_age_s
             if rows := _some(self._found(tables, _TOO_OLD, until_s, until_s), CULL_BYTES_MAX):
@@ -166,7 +172,7 @@ class Pruning(ABC):
 def _some(
     rows: Iterable[Row], bytes_max: int, more_bytes: int = 0, count_max: int = INT_MAX
 ) -> list[Old]:
-    """Return the first rows, until they reach `bytes_max` or `count_max`.
+    """Return the first of the rows, until they add up to `bytes_max` or `count_max` tasks.
 
     Parameters
     ----------

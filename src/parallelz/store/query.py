@@ -260,7 +260,10 @@ def _statuses(values: Sequence[object]) -> tuple[object, ...]:
 
 
 def _value(key: str, value: object) -> str | int | float | None:
-    """Check a value, and return it as the stores have it."""
+    """Check a query's value for the field `key`, and convert it to the stored type.
+
+    A `datetime`, for example, becomes a Unix time. Raise QueryError if the type does not fit.
+    """
     if value is None:
         return None
     if is_tag(key):
@@ -331,6 +334,6 @@ def _pattern(key: str, name: str, pattern: object) -> str:
 
 
 def column(key: str) -> str:
-    """Return the SQL expression for a key."""
+    """Return the SQL expression for a field of tasks that queries can name, such as "host"."""
     check_keys([key])
     return _EXPRESSIONS.get(key, f'"{key}"')

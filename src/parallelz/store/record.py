@@ -70,11 +70,11 @@ TASK_BYTES = 200  # approximate size of a task without its payload when it is se
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """Base of every record: immutable, tagged with its class name."""
+    """Base class of what the controller sends to the history, such as a task's end."""
 
 
 class SubmissionRecord(BaseRecord, frozen=True):
-    """Tasks were submitted."""
+    """Tells the history that a client has submitted tasks."""
 
     client: SessionId
     message: SubmitMessage  # without its data if that is omitted
@@ -85,7 +85,7 @@ class SubmissionRecord(BaseRecord, frozen=True):
 
 
 class EndRecord(BaseRecord, frozen=True):
-    """A task has ended."""
+    """Tells the history that a task has ended, and how."""
 
     message: TaskEnded  # without its data if that is omitted
     engine_uuid: SessionId  # "": the task never ran
@@ -95,7 +95,7 @@ class EndRecord(BaseRecord, frozen=True):
 
 
 class BatchEndRecord(BaseRecord, frozen=True):
-    """Tasks of a client have succeeded, or were aborted."""
+    """Tells the history that several tasks of a client have succeeded, or were aborted."""
 
     client: SessionId
     message: BatchEnded
@@ -138,7 +138,7 @@ Record = (
 
 
 class WithFrames:
-    """The record of a slice whose large items are separate frames, perhaps in shared memory."""
+    """An encoded history record of a map, with the separate buffers of its large items."""
 
     def __init__(self, raw: msgspec.Raw, frames: Sequence[Buffer]) -> None:
         self.raw, self.frames = raw, frames
@@ -149,11 +149,14 @@ class WithFrames:
 
 
 class FiledFrame(SharedBuffer):
-    """A frame in a file of the history, whose number is the `segment` of its `ref`."""
+    """A buffer whose bytes are in a file beside the history's database.
+
+    `ref.segment` is the number of that file.
+    """
 
 
 class FiledItem(msgspec.Struct, frozen=True, gc=False):
-    """Stands for an item that stays in a file of the history."""
+    """Where the large argument or result of a map's item is in a file of the history."""
 
     file: int
     start: int
@@ -166,7 +169,10 @@ class FiledItem(msgspec.Struct, frozen=True, gc=False):
 def unpacked(
     record: Record, frames: Sequence[Buffer] = (), *, as_views: bool = False
 ) -> list[Record]:
-    """Return a record as stores take it: with lists or a range, and maps in short slices.
+    """Convert a record from its compact form for sending to the form that stores expect.
+
+    The packed items of a map become a list, unless they are a range, and a long map becomes
+    several records.
 
     The large items of a `FiledFrame` are not read; each becomes a `FiledItem`.
 
@@ -221,7 +227,11 @@ def unpacked(
 def _listed(
     items: Items, frames: Sequence[Buffer], read_bytes_max: int, *, as_views: bool
 ) -> list[Any]:
-    """Return the items; those over `read_bytes_max` are not read from a `FiledFrame`."""
+    """Return the pickled items of a map as a list, reading them from `frames` if any.
+
+    An item over `read_bytes_max` that is already in a file of the history is not read; a
+    `FiledItem` says where it is.
+    """
     if not frames:
         return [*items]
     frame, sizes = frames[0], sizes_of(items)
@@ -243,14 +253,14 @@ def _lacks_head(item: Frame) -> bool:
 
 
 class Unencoded(msgspec.Struct, frozen=True, gc=False):
-    """A record that is encoded only when it is sent, so that no task has to wait for that."""
+    """A history record that is encoded only when it is sent, so that tasks need not wait."""
 
     function: Callable[..., msgspec.Raw]
     args: tuple[object, ...]
     frames: Sequence[Buffer] = ()  # of a slice; they travel beside the record
 
     def encode(self) -> msgspec.Raw:
-        """Return the record."""
+        """Encode the record now, and return its msgpack bytes."""
         return self.function(*self.args)
 
 
@@ -267,14 +277,17 @@ def message_for(records: Sequence[RecordItem]) -> Item:
 def with_their_frames(
     raws: Sequence[msgspec.Raw], frames: Iterator[Buffer]
 ) -> Iterator[msgspec.Raw | WithFrames]:
-    """Yield the records of a `StoreRecords` that has frames; take these from an iterator."""
+    """Yield each encoded record, together with its buffers if it has any.
+
+    `frames` yields the buffers of all records in order; each record takes as many as it says.
+    """
     for raw in raws:
         count = getattr(slice_in(raw), "frame_count", 0)
         yield WithFrames(raw, [*islice(frames, count)]) if count else raw
 
 
 def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
-    """Return the message of a record if that is about a slice."""
+    """Return the message in an encoded record if it submits or ends many tasks; else None."""
     with contextlib.suppress(*DECODE_ERRORS):  # whoever writes it reports that
         message = getattr(decode(raw), "message", None)
         if isinstance(message, SubmitMap | BatchEnded):
@@ -292,7 +305,7 @@ def encode(record: Record) -> msgspec.Raw:
 
 
 def keeps(size: int, count: int = 1) -> bool:
-    """Return whether a record includes a payload that `count` tasks share."""
+    """Return whether the history stores arguments of `size` bytes that `count` tasks share."""
     return size <= PAYLOAD_BYTES_MAX and size * count <= RECORD_BYTES_MAX
 
 
@@ -305,7 +318,10 @@ def payload_bytes(message: SubmitMessage, buffers: Sequence[Buffer]) -> int:
 
 
 def keeps_payload(message: SubmitMessage, buffers: Sequence[Buffer]) -> bool:
-    """Return whether the record contains everything that is needed to run these tasks."""
+    """Return whether the history will store the arguments of the tasks in a submission.
+
+    It does not if they are private or too large, and then cannot run the tasks again.
+    """
     if message.options is not None and message.options.is_private:
         return False
     if isinstance(message, SubmitMap):
@@ -391,7 +407,7 @@ def ended_unclaimed(
 def batch_ended(
     client: SessionId, message: BatchEnded, engine_uuid: str, ended_s: float
 ) -> msgspec.Raw:
-    """Encode the record of the end of a batch of tasks; see `ended`."""
+    """Encode the history's record that several tasks of a client have ended on one engine."""
     sizes = [] if message.status == "ok" else [0] * len(message.data)  # they have no results
     return encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s, sizes))
 

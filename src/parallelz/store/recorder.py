@@ -127,7 +127,7 @@ class Recorder:
 
     @property
     def is_behind(self) -> bool:
-        """Whether any record is not in the database yet."""
+        """Whether some records that have arrived are not in the database yet."""
         return bool(self._kept)
 
     def next_deadline_s(self) -> float:
@@ -176,7 +176,7 @@ class Recorder:
         return answers
 
     def finish(self) -> None:
-        """End the run of the cluster, and mark pending tasks as lost."""
+        """Record that the cluster has stopped, and mark its pending tasks as lost."""
         if self._store is None:
             return
         try:
@@ -201,7 +201,7 @@ class Recorder:
     # -- keeping ---------------------------------------------------------------------------
 
     def _write(self, now_s: float, question: Question | None = None) -> None:
-        """Write all kept records, or note why that fails.
+        """Write all records that have arrived to the database, or note why that fails.
 
         Parameters
         ----------
@@ -280,7 +280,7 @@ class Recorder:
 
     @property
     def _urgent_bytes(self) -> int:
-        """How much of the journal to fold at once if somebody waits for it."""
+        """How many bytes of the journal to turn into rows at once if somebody is waiting."""
         return min(self._budget.step_bytes, URGENT_BYTES_MAX)
 
     def _hurry(self, store: Store, now_s: float) -> None:
@@ -431,7 +431,10 @@ def fold_journal(store: Store) -> None:
 
 
 def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX) -> int:
-    """Fold some entries and return their number; add errors of invalid records to `bad`."""
+    """Turn the oldest journal entries into rows, and return how many entries that were.
+
+    It takes about `bytes_max` of them. The errors of invalid records are appended to `bad`.
+    """
     journaled = store.journaled(FOLDED_COUNT_MAX, bytes_max)
     if journaled is None:
         return 0
@@ -483,7 +486,10 @@ def _decoded(
 def _apply(
     write: Callable[[Sequence[Record]], None], records: Sequence[Record], bad: list[Exception]
 ) -> None:
-    """Write records without invalid ones, which are found by halving."""
+    """Call `write` with the records; skip invalid ones, and append their errors to `bad`.
+
+    If a call fails, each half is tried separately, until the invalid records are found.
+    """
     try:
         write(records)
     except RecordError as error:

@@ -26,7 +26,7 @@ PAGE_BYTES_MAX = 4 * 1024 * 1024
 
 
 class RestoredTask(msgspec.Struct, frozen=True):
-    """A pending task, or a slice of them."""
+    """An unfinished task that was read from the history, or several such tasks of a map."""
 
     task_id: TaskId
     client: SessionId
@@ -40,7 +40,7 @@ class RestoredTask(msgspec.Struct, frozen=True):
     items: list[bytes] | RangeCalls | None = None  # of a slice that begins with this task
 
     def singles(self) -> list[RestoredTask]:
-        """Return each task of a slice, or this one."""
+        """Return one object for each task that this one stands for."""
         if self.items is None:
             return [self]
         return [
@@ -71,7 +71,7 @@ class Restored(msgspec.Struct):
 
 
 class Ends(msgspec.Struct):
-    """How some tasks have ended; see `Store.ends`."""
+    """The history's answer to the question how some tasks have ended."""
 
     looked_up_count: int  # how many ids the answer covers; ask again for the rest
     pending: list[TaskId]  # recorded tasks among these that have not ended
@@ -79,7 +79,7 @@ class Ends(msgspec.Struct):
 
 
 def task_from(record: Mapping[str, Any]) -> RestoredTask:
-    """Return a pending task, given a record of `Store.pending`."""
+    """Convert a dictionary from `Store.pending` into a task that can be submitted again."""
     options = record["options"]
     return RestoredTask(
         record["msg_id"],
@@ -96,7 +96,7 @@ def task_from(record: Mapping[str, Any]) -> RestoredTask:
 
 
 def frames_in(column: bytes | None) -> list[bytes]:
-    """Return the frames that a column holds."""
+    """Decode a database column that holds a list of buffers as msgpack; NULL gives []."""
     return msgspec.msgpack.decode(column, type=list[bytes]) if column else []
 
 
@@ -108,7 +108,7 @@ MISSING = "missing"
 
 
 def ended_from(record: Mapping[str, Any]) -> tuple[TaskEnded, list[bytes]]:
-    """Return the end of a task and the frames of that message.
+    """Rebuild the message that reports a task's outcome, and its buffers, from the history.
 
     Parameters
     ----------

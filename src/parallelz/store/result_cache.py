@@ -74,7 +74,7 @@ _room_bytes: dict[tuple[Path, int], int] = {}
 
 
 class CacheEntry(NamedTuple):
-    """The cached results of one function in one state."""
+    """The cached results of one version of a function."""
 
     function: str
     result_count: int
@@ -135,7 +135,7 @@ class Cache:
         return f"Cache({str(self.directory)!r}, bytes_max={self.bytes_max})"
 
     def list(self) -> Sequence[CacheEntry]:
-        """Return an entry for each function and state of it, the latest used first."""
+        """Return an entry for each version of each cached function, the latest used first."""
         entries = []
         for used_s, nbytes, path in reversed(_usage(self._checked_root())):
             shelf = Shelf(path, self.bytes_max)
@@ -161,7 +161,10 @@ class Cache:
         return freed
 
     def shelf(self, name: str, digest: bytes) -> Shelf:
-        """Return the results of a function in one state, as they are now."""
+        """Return the cached results of one version of the function `name`.
+
+        `digest` identifies the version: the function's code and all that it depends on.
+        """
         if not os.path.lexists(self._root):  # create it now, to refuse it before any task runs
             with contextlib.suppress(OSError):  # storing the results will report it
                 self.directory.mkdir(0o700, parents=True, exist_ok=True)
@@ -187,7 +190,10 @@ class Cache:
                 yield parts
 
     def has_shelves(self, name: str, *, other_than: bytes) -> bool:
-        """Return whether a function has results under a digest with another beginning."""
+        """Return whether the cache has another version of the function `name`.
+
+        Versions whose digests begin with `other_than` do not count.
+        """
         start = f"{_slug(name)}-{other_than.hex()}"
         return any(not p.name.startswith(start) for p in self._root.glob(f"{_slug(name)}-*"))
 
@@ -215,7 +221,7 @@ class Cache:
 
 
 def auxiliary_key(*parts: bytes) -> bytes:
-    """Return the key of a record that does not count as a result."""
+    """Return a cache key for bookkeeping data, which is not counted among the results."""
     return digest_of(parts)[: -len(AUXILIARY)] + AUXILIARY
 
 
@@ -227,7 +233,7 @@ def name_of(function: object) -> str:
 
 
 class Shelf:
-    """The results of one function in one state, by key. Any thread may use it."""
+    """The cached results of one version of a function, by key. Any thread may use it."""
 
     def __init__(self, path: Path, bytes_max: int) -> None:
         self.path = path
@@ -248,12 +254,12 @@ class Shelf:
 
     @property
     def written_s(self) -> float:
-        """When the last record was added, as a Unix time."""
+        """When the last result was added, as a Unix time."""
         return max((each.st_mtime for each in _statuses_in(self.path).values()), default=0.0)
 
     @property
     def is_of_earlier_release(self) -> bool:
-        """Whether a release before 0.7.0 has begun it."""
+        """Whether a release before 0.7.0 has created this folder of cached results."""
         try:
             with open_own(self.path / _ABOUT) as file:
                 return _KEYS_VERSION not in json.load(file)
@@ -293,7 +299,7 @@ class Shelf:
         return [each[0] if each else None for each in self.find_all(keys)]
 
     def find_all(self, keys: Iterable[bytes]) -> list[list[Stored]]:
-        """Return all records of each key that are not damaged."""
+        """Return for each key the list of all undamaged values that are stored under it."""
         found = []
         with self._lock, contextlib.ExitStack() as stack:
             files: dict[str, BufferedReader] = {}
@@ -322,7 +328,10 @@ class Shelf:
     def add(
         self, results: Iterable[tuple[bytes, Stored]], name: str, parts: Mapping[str, bytes]
     ) -> None:
-        """Store results by their keys, for a function with this name and these parts.
+        """Store results, which are given as pairs of key and pickled value.
+
+        `name` is that of the function, and `parts` has the digests of what it depends on, by
+        label. Both are written only once, to describe the folder.
 
         Raises
         ------
@@ -345,7 +354,7 @@ class Shelf:
             self._own_file = path
 
     def _begin(self, name: str, parts: Mapping[str, bytes]) -> Path:
-        """Create the shelf if necessary; return the path for a new file of records."""
+        """Create this function's folder if necessary; return the path for a new log file."""
         privacy.make_private_dir(self.path.parent, parents=True, exist_ok=True)
         privacy.make_private_dir(self.path, exist_ok=True)
         if not (_is_ours(self.path) and _is_ours(self.path.parent.resolve())):
@@ -381,7 +390,11 @@ class Shelf:
 def _to_delete(
     shelves: Sequence[tuple[float, int, Path]], nbytes: int
 ) -> list[tuple[int, Path]]:
-    """Choose the oldest shelves that free `nbytes`, but no small ones that are not needed."""
+    """Choose the folders of cached results to delete in order to free `nbytes`.
+
+    `shelves` has the time of last use, the size and the path of each, oldest first. The oldest
+    are chosen, but small ones are spared if the others free enough.
+    """
     chosen = []
     for _, size, path in shelves:
         if nbytes > 0:
@@ -395,7 +408,10 @@ def _to_delete(
 
 @functools.lru_cache(maxsize=8)
 def _open_shelf(path: Path, _pid: int) -> Shelf:
-    """Return the same shelf each time, except to a forked process, which needs its file."""
+    """Return the cached results in a folder, as the same object for each call.
+
+    `_pid` gives a forked process its own object, because it must write to its own file.
+    """
     return Shelf(path, BYTES_MAX)
 
 
@@ -430,7 +446,10 @@ def _slug(name: str) -> str:
 
 
 def _about(shelf: Path) -> tuple[str, Mapping[str, bytes]]:
-    """Return the name of a shelf's function, and its parts; none if they are damaged."""
+    """Return the name of the function whose results are in a folder, and its dependencies.
+
+    These are digests by label; there are none if the description is damaged.
+    """
     try:
         with open_own(shelf / _ABOUT) as file:
             about = json.load(file)
@@ -450,7 +469,7 @@ def _statuses_in(directory: Path) -> dict[str, os.stat_result]:
 
 
 def _usage(root: Path) -> list[tuple[float, int, Path]]:
-    """Return the time of the last use, the size and the path of each shelf, oldest first."""
+    """Return the last use, size and path of each function's cache folder, oldest first."""
     found = []
     for name, status in _statuses_in(root).items():
         if _SHELF_NAME.fullmatch(name):

@@ -146,7 +146,7 @@ class TableRows:
         return rows
 
     def add(self, record: Record) -> None:
-        """Add the rows of a record."""
+        """Add the table rows for one record from the controller, such as a task's end."""
         match record:
             case EndRecord():
                 self._end(record)
@@ -230,7 +230,7 @@ class TableRows:
         self._put_end(task_id, end)
 
     def end_some(self, record: BatchEndRecord, places: Iterable[int]) -> None:
-        """Add the ends of the tasks at these places of a record."""
+        """Add the outcomes of some tasks of a batch; `places` are their indices in `record`."""
         ended, ended_s, numbers = record.message, record.ended_s, record.message.each_number
         head: Row = (_valid(ended.engine_id), ended.status, record.engine_uuid or None)
         retries = ended.retries if -INT_MAX <= ended.retries <= INT_MAX else None
@@ -258,7 +258,7 @@ def shared_by_tasks(record: SubmissionRecord) -> Row:
 
 
 def ended_row(row: Row, end: Row) -> Row:
-    """Add an end to the row of a task, unless it has one."""
+    """Return a task's row with its outcome columns set to `end`, if it is still pending."""
     return row[:END] + end if row[STATUS] == PENDING else row
 
 
@@ -268,7 +268,7 @@ def orphan_row(task_id: str, end: Row) -> Row:
 
 
 def legible(record: dict[str, object]) -> dict[str, object]:
-    """Decode the lists of ids and the tags in a record."""
+    """Decode the columns ``after``, ``follow`` and ``tags`` of a task in place; return it."""
     for key in ("after", "follow"):
         value = record.get(key)
         if isinstance(value, bytes):
@@ -315,7 +315,10 @@ def _marks(options: TaskOptions | None) -> Row:
 
 
 def _payload(data: bytes, frames: bytes, sizes: list[int]) -> Row:
-    """Return data, frames and size; data and frames are None if only the size is known."""
+    """Return the three columns for arguments or a result: data, buffers and size.
+
+    The first two are None if the payload was left out, so that only its size is known.
+    """
     if not sizes:
         return (data, None, len(data))
     if data or frames:

@@ -79,27 +79,27 @@ class Attempt(msgspec.Struct, array_like=True):
 
 
 def key_of(*parts: object) -> bytes:
-    """Return the key of a record that does not count as a result."""
+    """Return a key for data of a saved map that is not counted among its results."""
     return digest_of([repr(parts).encode()])[: _KEY_BYTES - len(AUXILIARY)] + AUXILIARY
 
 
 def result_key(item: int) -> bytes:
-    """Return the key of the successes of an item."""
+    """Return the key under which the result of the item with this index is saved."""
     return digest_of([b"%d" % item])[: _KEY_BYTES - 1] + b"r"
 
 
 def failure_key(item: int) -> bytes:
-    """Return the key of the other ends of an item."""
+    """Return the key under which the failures of the item with this index are saved."""
     return key_of("failure", item)
 
 
 def frames_key(ended: TaskEnded) -> bytes:
-    """Return the key of the frames that belong to an end."""
+    """Return the key under which the large buffers of a task's result are saved."""
     return key_of("frames", ended.task_id, ended.completed_s)
 
 
 def pieces_of_ends(ends: Iterable[ItemEnd]) -> Iterator[Frame]:
-    """Yield the bytes of the records for the ends of tasks."""
+    """Yield the bytes to append to a saved map's log file for the outcomes of its items."""
     for item, ended, frames in ends:
         if frames:  # first, so that a result is complete if it is found at all
             yield from pieces_of(frames_key(ended), b"-", frames)
@@ -170,12 +170,15 @@ def check_free(name: str, parent: Path) -> None:
 
 
 def draft_of(map_id: str, parent: Path) -> Path:
-    """Return the path that a map has until `publish`."""
+    """Return the path of a saved map that is still being uploaded, and has no name yet."""
     return parent / f"{map_id}.new"
 
 
 def create(about: About, parent: Path) -> Path:
-    """Begin a draft, which no reader finds; return its folder. This can be repeated."""
+    """Create the folder of a new saved map under a temporary name, and return it.
+
+    No reader finds the map until `publish` gives it its name. The call can be repeated.
+    """
     make_private_dir(parent, parents=True, exist_ok=True)
     if not is_private(parent, may_be_read=True):
         raise PermissionError(
@@ -191,7 +194,10 @@ def create(about: About, parent: Path) -> Path:
 
 
 def publish(about: About, parent: Path) -> Path:
-    """Give a draft its name and return its folder; raise FileExistsError if that is in use."""
+    """Give a newly uploaded map its name, so that readers find it; return its folder.
+
+    Raise FileExistsError if the name is in use.
+    """
     path = path_of(about.name, parent)
     if not (path / about.id).exists():  # it does if the request is repeated after a restart
         try:
@@ -206,7 +212,10 @@ def publish(about: About, parent: Path) -> Path:
 
 
 def _remove_old_drafts(parent: Path) -> None:
-    """Remove what killed programs have left. No task was submitted for it."""
+    """Remove the half-uploaded maps that killed programs left long ago.
+
+    No task was submitted for such a map.
+    """
     for draft in parent.glob("*.new"):
         with contextlib.suppress(OSError):
             if time.time() > draft.stat().st_mtime + DRAFT_AGE_MAX_S:
@@ -234,7 +243,10 @@ def new_log_name() -> str:
 
 
 def write_log(path: Path, offset: int, pieces: Iterable[Frame]) -> int:
-    """Write to a file of a shelf, and wait until the disk has it; return the next offset."""
+    """Write `pieces` at `offset` of a saved map's log file, and wait until the disk has them.
+
+    Return the offset after them.
+    """
     if not offset:
         with contextlib.suppress(FileExistsError):
             make_private_dir(path.parent)

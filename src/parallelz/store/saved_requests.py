@@ -37,7 +37,7 @@ _LogName = Annotated[str, msgspec.Meta(pattern=r"^[^/\\:]+\.log$")]
 
 
 class Request(msgspec.Struct, Generic[T], tag=True):
-    """A request, whose answer has the type `answer_type`."""
+    """A client's request to the host of its saved maps; the answer has `answer_type`."""
 
     answer_type: ClassVar[Any] = None
 
@@ -92,7 +92,7 @@ class Home(NamedTuple):
 
 
 class CheckFree(Request[None]):
-    """Raise FileExistsError if a name is in use."""
+    """A request that raises FileExistsError if a map is already saved under `name`."""
 
     home: Home
     name: str
@@ -102,7 +102,7 @@ class CheckFree(Request[None]):
 
 
 class Create(Request[str]):
-    """Begin a map, without taking its name yet; answer with the folder for its calls."""
+    """A request to create a saved map, still without its name; the answer is its folder."""
 
     answer_type = str
     home: Home
@@ -113,7 +113,7 @@ class Create(Request[str]):
 
 
 class Publish(Request[str]):
-    """Give a created map its name; answer with the folder that it has from now on."""
+    """A request to give an uploaded map its name; the answer is its new folder."""
 
     answer_type = str
     home: Home
@@ -124,7 +124,7 @@ class Publish(Request[str]):
 
 
 class Open(Request[tuple[str, About] | None]):
-    """Answer with the folder and the description of a map, if it exists."""
+    """A request for the folder and description of a saved map; None if it does not exist."""
 
     answer_type = tuple[str, About] | None
     home: Home
@@ -138,7 +138,7 @@ class Open(Request[tuple[str, About] | None]):
 
 
 class Delete(Request[None]):
-    """Delete a map or its draft, if it exists."""
+    """A request to delete a saved map, even a half-uploaded one, if it exists."""
 
     home: Home
     digest: bytes
@@ -164,7 +164,7 @@ class _ShelfRequest(Request[T]):
 
 
 class Write(_ShelfRequest[None]):
-    """Write a part of a file of records, and sync it."""
+    """A request to write `data` at `offset` of a saved map's log file, and to sync it."""
 
     file: _LogName
     offset: int
@@ -176,7 +176,7 @@ class Write(_ShelfRequest[None]):
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):
-    """A record in an index."""
+    """The key and location of one stored call or result of a saved map."""
 
     key: bytes
     location: Location
@@ -193,7 +193,7 @@ class Index(msgspec.Struct):
 
 
 class Scan(_ShelfRequest[Index]):
-    """List the records that follow these offsets in each file."""
+    """A request to list what the log files of a saved map contain after these offsets."""
 
     answer_type = Index
     offsets: dict[str, int]
@@ -242,7 +242,7 @@ def _entry_of_end(key: bytes, location: Location, end: bytes) -> Entry:
 
 
 class Range(NamedTuple):
-    """Some bytes of a file of records."""
+    """A range of bytes in a log file of a saved map."""
 
     file: _LogName
     offset: int
@@ -250,7 +250,10 @@ class Range(NamedTuple):
 
 
 class Read(_ShelfRequest[bytearray]):
-    """Answer with these bytes. Missing ones are zero, so their checksum fails."""
+    """A request for ranges of bytes from a saved map's log files, joined in order.
+
+    Missing bytes are returned as zeros, so that their checksum fails.
+    """
 
     answer_type = bytearray
     ranges: list[Range]
@@ -268,7 +271,11 @@ class Read(_ShelfRequest[bytearray]):
 
 
 class Verify(_ShelfRequest[list[bool]]):
-    """Answer whether these records are undamaged: the first one, and some that follow."""
+    """A request to check the checksums of stored calls or results of a saved map.
+
+    The answer has a bool for the first location, and for as many further ones in the same file
+    as could be checked in a short time.
+    """
 
     answer_type = list[bool]
     locations: list[Location]
@@ -291,7 +298,7 @@ def _unless_unreadable() -> contextlib.suppress:
 
 
 def serve(request: bytes) -> bytes:
-    """Run a request that is encoded as msgpack; see `Request.answer_in`."""
+    """Run a request about saved maps, and return its answer or error; both are msgpack."""
     kinds: Any = CheckFree | Create | Publish | Open | Delete | Write | Scan | Read | Verify
     try:
         return msgspec.msgpack.encode(("", msgspec.msgpack.decode(request, type=kinds).run()))

@@ -33,12 +33,12 @@ DELETE_UNUSED = (  # reads the rows of all tasks
 
 
 def key_of(value: bytes) -> bytes:
-    """Return the key of a value."""
+    """Return the key under which a long value is stored in the table `shared_values`."""
     return _KEY_PREFIX + digest_of([value])
 
 
 def is_key(value: object) -> TypeGuard[bytes]:
-    """Return whether the content of a shared column is a key."""
+    """Return whether a column holds a key into `shared_values`, and not the value itself."""
     return isinstance(value, bytes) and value.startswith(_KEY_PREFIX)
 
 

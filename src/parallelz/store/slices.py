@@ -69,7 +69,7 @@ _ALONE = object()  # the fate of a task whose end gets its own row
 
 
 class Slice:
-    """A slice that the records of one transaction concern.
+    """Consecutive tasks of a map that share a row, while a transaction changes them.
 
     Attributes
     ----------
@@ -92,7 +92,7 @@ class Slice:
 
 
 class SliceRow:
-    """Consecutive tasks of a slice that have the same fate, and become one row.
+    """Consecutive tasks of a map that become one row: all pending, or all ended together.
 
     Attributes
     ----------
@@ -141,7 +141,10 @@ class SliceRow:
         return (*shared, None, len(self.arguments[0]), self.arguments[0], *_PENDING)
 
     def details(self) -> Row:
-        """Return the values of `SLICE_COLUMNS`, unless the part is alone."""
+        """Return the values of `SLICE_COLUMNS`: the times, results and arguments of each task.
+
+        Do not call this for a task that gets an ordinary row (`is_alone`).
+        """
         columns: list[Iterable[object]] = []
         head = results = start = step = arguments = None
         if lengths := self._lengths:
@@ -159,31 +162,45 @@ class SliceRow:
 
 
 class Tables(Protocol):
-    """What slices need of `tables.Tables`."""
+    """The database operations that are needed to store many tasks of a map in one row."""
 
     run: int  # of the cluster, to which new tasks belong
 
     def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
-        """Return first number, count, rowid and status of the slices that begin in a range."""
+        """Return a client's stored slices that begin at a task number from `first` to `last`.
+
+        A slice is one row for consecutive tasks of a map. For each, return the number of its
+        first task, its number of tasks, its rowid and its status.
+        """
 
     def has_row(self, first: TaskId, last: TaskId) -> bool:
-        """Return whether there is a row between two ids of equal length, with that length."""
+        """Return whether a row has a task id from `first` to `last`, inclusive.
+
+        Both ids must have the same length, and only ids of that length count, because only
+        these sort by their numbers.
+        """
 
     def reserve(self, count: int) -> int | None:
-        """Return the first of so many new rowids; None if the database takes no slices."""
+        """Reserve rowids for `count` tasks that share one row, and return the first.
+
+        Return None if this database needs a row for each task.
+        """
 
     def take(self, rowid: int) -> Row:
-        """Delete a slice; return `SHARED_COLUMNS`, its arguments' columns and signatures."""
+        """Delete a row that holds several pending tasks of a map, and return its content.
+
+        That is its `SHARED_COLUMNS`, the columns with the arguments, and the signatures.
+        """
 
     def put_parts(self, parts: Sequence[SliceRow]) -> None:
-        """Write the parts of slices that are new or were taken."""
+        """Insert rows that each hold consecutive tasks of a map."""
 
     def put_rows(self, batch: TableRows) -> None:
-        """Write everything else."""
+        """Write the rows of single tasks, engines, functions and absent clients."""
 
 
 def write(tables: Tables, records: Sequence[Record]) -> None:
-    """Apply records in order, as slices if possible and otherwise as rows."""
+    """Write records to the history in order; tasks of a map share rows where possible."""
     slices, batch = _SliceWriter(tables), TableRows(())
     for record in records:
         if len(batch.tasks) + len(batch.ends) > ROWS_COUNT_MAX:
@@ -228,7 +245,7 @@ def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
 
 
 class _SliceWriter:
-    """Applies records to slices, in one transaction."""
+    """Writes the submissions and outcomes of maps to rows of many tasks, in one transaction."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
@@ -236,7 +253,10 @@ class _SliceWriter:
         self._blocks: set[tuple[SessionId, int]] = set()  # of numbers that were looked up
 
     def submit(self, record: SubmissionRecord) -> bool:
-        """Add a slice that `is_slice` accepts; return False if its tasks need rows."""
+        """Store the submitted tasks of a map in one row; return False if each needs its own.
+
+        `is_slice` must be true for the record.
+        """
         message, client = cast("SubmitMap", record.message), record.client
         first, count = message.first_number, len(message.items)
         if any(self.overlapping(client, first, first + count)):
@@ -255,19 +275,26 @@ class _SliceWriter:
         return True
 
     def known_ids(self, client: SessionId, first: int, end: int) -> Iterator[TaskId]:
-        """Yield the ids of the tasks in a range that are in slices."""
+        """Yield the ids of a client's tasks in `range(first, end)` that are in shared rows."""
         for each in self.overlapping(client, first, end):
             for number in range(max(first, each.first), min(end, each.first + each.count)):
                 yield task_id_of(client, number)
 
     def end(self, record: EndRecord) -> bool:
-        """Take a task that has ended out of its slice; return whether the end needs a row."""
+        """Take a finished task out of the row that it shares with others, if it is in one.
+
+        Return whether its outcome must be written to a row of its own; that is not so for a
+        repeat.
+        """
         client, number = parse_task_id(record.message.task_id) or (SessionId(""), -1)
         found = next(self.overlapping(client, number, number + 1), None)
         return found is None or self._settle(found, number, 1, _ALONE) == [number]
 
     def end_batch(self, record: BatchEndRecord) -> list[int]:
-        """Store the ends of tasks in slices; return the places of those that need rows."""
+        """Store the outcomes of a batch of tasks in the rows that they share.
+
+        Return the indices in `record` of those tasks that need rows of their own instead.
+        """
         is_small = _fits_slice(record.message)
         rest: list[int] = []
         for place, number, count in _runs(record.message):
@@ -283,7 +310,11 @@ class _SliceWriter:
         return rest
 
     def _settle(self, found: Slice, number: int, count: int, fate: object) -> list[int]:
-        """Give tasks their fate, unless they have one; return the numbers that need rows."""
+        """Set the outcome `fate` of `count` tasks in a slice, from the task `number` on.
+
+        Tasks that already have an outcome keep it. Return the numbers of the tasks that now
+        need rows of their own.
+        """
         if not found.is_pending:
             return []
         if not found.fates:
@@ -320,7 +351,7 @@ class _SliceWriter:
                 yield each
 
     def _has_row(self, client: SessionId, first: int, last: int) -> bool:
-        """Return whether a task in a range has a row. Ids of equal length sort by number."""
+        """Return whether a row has the id of a client's task from `first` to `last`."""
         while first <= last:
             end = min(10 ** len(str(first)), last + 1)
             if self._tables.has_row(task_id_of(client, first), task_id_of(client, end - 1)):
@@ -329,7 +360,7 @@ class _SliceWriter:
         return False
 
     def _read(self, found: Slice) -> None:
-        """Take a pending slice out of the database, which gets its parts later."""
+        """Load a pending slice and delete its row; `write` stores the changed tasks again."""
         *shared, start, step, items, data, found.signatures = self._tables.take(found.rowid)
         found.shared, found.fates = tuple(shared), [None] * found.count
         found.arguments, found.sizes = _arguments_of(start, step, items, data)
@@ -337,7 +368,10 @@ class _SliceWriter:
     # -- writing ---------------------------------------------------------------------------
 
     def write(self) -> None:
-        """Write all slices that are new or have changed. Tasks that are alone are pending."""
+        """Write all slices that are new or have changed.
+
+        A task that leaves its slice is written as pending; the caller writes its outcome.
+        """
         slices = chain.from_iterable(self._slices.values())
         self._tables.put_parts([part for each in slices for part in _parts(each)])
         self._slices.clear()
@@ -345,7 +379,7 @@ class _SliceWriter:
 
 
 def is_slice(record: Record) -> bool:
-    """Return whether a record submits tasks that can be stored as a slice."""
+    """Return whether a record submits tasks of a map that can be stored in a single row."""
     if not (isinstance(record, SubmissionRecord) and isinstance(record.message, SubmitMap)):
         return False
     message = record.message
@@ -362,7 +396,12 @@ def is_slice(record: Record) -> bool:
 def restored_slice(
     start: int | None, step: int | None, items: str, data: bytes | None
 ) -> dict[str, object]:
-    """Return the keys that describe the arguments of a slice in `Store.pending`."""
+    """Return the entries ``items`` and ``payload`` for a row of pending tasks of a map.
+
+    The parameters are columns of that row: `start` and `step` for a map over a range, `items`
+    with the offsets and sizes as JSON, and `data` with the joined arguments. ``payload`` is
+    None if the arguments were not stored.
+    """
     arguments, sizes = _arguments_of(start, step, items, data)
     if arguments is None:
         return {"items": [b""] * len(sizes), "payload": None}
@@ -418,7 +457,11 @@ def _fits_slice(ended: BatchEnded) -> bool:
 
 
 def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
-    """Yield the place, the first number and the length of each run of consecutive tasks."""
+    """Split the task numbers of a message into ranges of consecutive numbers.
+
+    Yield each range's index in the message, its first number and its length. The numbers 5, 6,
+    9 give ``(0, 5, 2)`` and ``(2, 9, 1)``.
+    """
     if not ended.numbers:
         yield 0, ended.first_number, len(ended.data)
         return
@@ -428,7 +471,7 @@ def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
 
 
 def _parts(whole: Slice) -> Iterator[SliceRow]:
-    """Cut a slice into the parts that become rows."""
+    """Yield the rows for a slice: neighbours that are pending or ended together share one."""
     start = 0
     for _, same in groupby(whole.fates, id):
         fate, end = whole.fates[start], start + len([*same])

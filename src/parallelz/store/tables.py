@@ -42,7 +42,7 @@ class Tables(slices.Tables):
 
     @abstractmethod
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
-        """Run a statement for each row."""
+        """Run an SQL statement once for each row, with that row as its parameters."""
 
     @abstractmethod
     def put_tasks(self, rows: Sequence[Row]) -> None:
@@ -50,7 +50,7 @@ class Tables(slices.Tables):
 
     @abstractmethod
     def pending(self, after: int) -> Iterable[Row]:
-        """Yield the pending rows of the run after a rowid, without reading far ahead.
+        """Yield the rows of the cluster's unfinished tasks that follow the rowid `after`.
 
         Each has its rowid, the arguments of `slices.restored_slice`, and `RESTORED_KEYS`.
         """
@@ -64,7 +64,7 @@ class Tables(slices.Tables):
         return int(self.execute(statement, *values).fetchone()[0] or 0)
 
     def put_rows(self, batch: TableRows) -> None:
-        """See `slices.Tables.put_rows`."""
+        """Write the rows of single tasks, engines, functions and absent clients."""
         tasks = batch.whole_rows()
         self.put_values(shared_values.take_out(tasks))
         if tasks:
@@ -74,16 +74,19 @@ class Tables(slices.Tables):
         self.put_each(_PUT_ABSENT, [(client,) for client in batch.absent])
 
     def put_values(self, rows: Sequence[Row]) -> None:
-        """Store rows of `shared_values`."""
+        """Store long values that several tasks share, given as pairs of key and value."""
         self.put_each(_PUT_SHARED, rows)
 
     def delete_unused_values(self, bytes_min: int = 1) -> None:
-        """Delete the shared values that no task has, if the table takes `bytes_min`."""
+        """Delete the rows of `shared_values` that no task refers to any more.
+
+        Do nothing if the table is smaller than `bytes_min`, because the search reads all tasks.
+        """
         if self.number(shared_values.TOTAL_BYTES) >= bytes_min and self.lock_values():
             self.execute(shared_values.DELETE_UNUSED)
 
     def lock_values(self) -> bool:
-        """Keep others from storing shared values; return False if one is doing so."""
+        """Lock the table `shared_values`; return False if another cluster is adding to it."""
         return True
 
     # -- finding ---------------------------------------------------------------------------
@@ -104,13 +107,17 @@ class Tables(slices.Tables):
         return [legible(dict(zip(keys, row, strict=False))) for row in rows]
 
     def column(self, key: str) -> str:
-        """Return the expression that selects a key."""
+        """Return the SQL expression that selects a field of tasks, such as "status"."""
         return column(key)
 
     def page(
         self, condition: Condition, keys: Sequence[str], within: str
     ) -> list[dict[str, object]]:
-        """Return the same in any order; a record may stand for a slice (`interface.Page`)."""
+        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
+
+        They are in any order, and one dictionary may stand for several tasks of a map, as
+        `interface.Page` describes.
+        """
         return self.select(condition, keys, (), None, within)
 
     def selection(
@@ -143,7 +150,11 @@ class Tables(slices.Tables):
         return direction
 
     def sources(self, condition: Condition, within: str) -> tuple[str, str, list[object]]:
-        """Return what follows FROM for matching rows and for slices, and their values."""
+        """Return two clauses to put after FROM that find the matching tasks, and their values.
+
+        The first finds tasks with their own rows, and the second finds tasks of maps that share
+        rows. Both take the same parameters. `within` is a further condition in SQL.
+        """
         values: list[object] = []
         where = self.to_sql(condition, values)
         rowids = slices.slices_matching(self, condition)  # the ids in slices have no index
@@ -176,13 +187,19 @@ class Tables(slices.Tables):
         return count + sum(counts[rowid] for rowid in whole)
 
     def delete_first(self, counts: Mapping[int, int]) -> None:
-        """Delete the first tasks of rows, given how many by rowid."""
+        """Delete the first tasks of some rows; `counts` says how many for each rowid.
+
+        A row can hold many tasks of a map.
+        """
         whole = self._split(counts)
         rowids = [n for at in counts.keys() - whole for n in range(at, at + counts[at])]
         self.execute(f"DELETE FROM task_rows WHERE rowid IN ({listed([*whole, *rowids])})")
 
     def _split(self, counts: Mapping[int, int]) -> set[int]:
-        """Turn slices into rows if they have more than so many tasks; return the others."""
+        """Prepare to delete `counts[rowid]` tasks from each row; return the rows that go whole.
+
+        A row that holds more tasks than that is split into one row per task.
+        """
         statement = f"SELECT rowid, count FROM task_rows WHERE rowid IN ({listed(counts)})"
         longer = [at for at, count in self.execute(statement) if (count or 1) > counts[at]]
         for rowid in longer:
@@ -191,5 +208,8 @@ class Tables(slices.Tables):
 
 
 def listed(numbers: Iterable[int]) -> str:
-    """Return numbers as a list in SQL, which may be longer than one of parameters."""
+    """Return numbers separated by commas, for ``IN (...)`` in SQL; "NULL" if there are none.
+
+    Unlike a list of parameters, this has no limit on its length.
+    """
     return ", ".join(f"{number:d}" for number in numbers) or "NULL"

@@ -45,7 +45,7 @@ class Connection(psycopg.Connection[tuple[Any, ...]]):
     timeout_s = float(CONNECT_TIMEOUT_S)
 
     def wait(self, gen: PQGen[T], interval: float = 0.1, timeout: float | None = None) -> T:
-        """See the base class. After a time-out, the connection is closed."""
+        """Wait for an operation of psycopg; close the connection and raise after a timeout."""
         limit_s = self.timeout_s if timeout is None else min(timeout, self.timeout_s)
         try:
             return super().wait(_limited(gen, limit_s), interval)

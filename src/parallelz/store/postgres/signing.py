@@ -37,7 +37,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class _Signed(NamedTuple):
-    """The columns that one signature covers."""
+    """The columns of a task that one signature protects: those of its call or of its result."""
 
     signature: str  # its column
     context: tuple[str, ...]  # columns that are always returned
@@ -75,7 +75,10 @@ IS_UNSIGNED = "({})".format(
 
 
 def columns_to_check(keys: Sequence[str]) -> dict[str, str]:
-    """Return the SQL of further columns, by name, that are needed to check these keys."""
+    """Return the further columns to select so that the signatures of `keys` can be checked.
+
+    The result maps the name of each column to its SQL expression.
+    """
     needed: dict[str, str] = {}
     for part in _PARTS:
         if not part.pickles.isdisjoint(keys):
@@ -109,7 +112,9 @@ class Signer:
         return (*row, *signatures)
 
     def of_part(self, part: SliceRow) -> Row:
-        """Return `SIGNATURE_COLUMNS` for tasks of a slice: for each one what `signed` gives.
+        """Return the signatures of the arguments and of the results for a row of many tasks.
+
+        Each is the concatenation of what `signed` would give for the single tasks.
 
         Arguments that were stored before keep their signatures, whether these are valid or not.
         """

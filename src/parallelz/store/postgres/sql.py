@@ -21,7 +21,10 @@ _ARRAYS = {Kind.TEXT: "text[]", Kind.NUMBER: "numeric[]", Kind.TIME: "float8[]"}
 
 
 def compare(condition: Compare, values: list[object]) -> str:
-    """Write one comparison other than $regex; see `Tables.compare`."""
+    """Return a comparison as an SQL condition, and append its parameters to `values`.
+
+    The condition is never NULL. ``$regex`` is not supported.
+    """
     key, name, value = condition
     if is_tag(key):
         return _compare_tag(condition, values)
@@ -53,7 +56,11 @@ def widened(condition: Condition, *, is_negated: bool = False) -> Condition:
 
 
 def operand(condition: Compare, values: list[object]) -> str:
-    """Write what `holds` needs: the string to search for $regex, otherwise the outcome."""
+    """Return the SQL expression to select so that Python can evaluate a comparison.
+
+    For ``$regex``, it selects the string to search; otherwise, the outcome of the comparison.
+    Its parameters are appended to `values`.
+    """
     if condition.operator != "$regex":
         return compare(condition, values)
     if not is_tag(condition.key):
@@ -63,7 +70,11 @@ def operand(condition: Compare, values: list[object]) -> str:
 
 
 def holds(condition: Condition, operands: Iterator[object]) -> bool:
-    """Return whether a task matches, given the `operand` of each of the `comparisons`."""
+    """Return whether a task matches a query, evaluating ``$regex`` in Python.
+
+    `operands` has one value from the database for each comparison in the query, in order: the
+    string to search for ``$regex``, and otherwise the outcome.
+    """
     match condition:
         case Compare(_, "$regex", pattern):
             text = next(operands)
@@ -116,7 +127,10 @@ def _compare_tag(condition: Compare, values: list[object]) -> str:
 
 
 def _parameter(kind: Kind, name: str, value: object) -> object:
-    """Convert a value for a comparison by the operator `name`."""
+    """Convert a query's value so that PostgreSQL compares it exactly as Python would.
+
+    `kind` is the type of the column, and `name` is the operator, such as ``$lt``.
+    """
     if kind is Kind.TEXT:
         return value
     assert isinstance(value, int | float)

@@ -148,7 +148,7 @@ class PostgresStore(Store):
 
     @contextlib.contextmanager
     def _tables(self, *, writes: bool = False) -> Iterator[PostgresTables]:
-        """See `Store._tables`. After any error, this closes the connection."""
+        """Yield the tables in one transaction; after any error, close the connection."""
         try:
             connection = self._begin()
             # `connection.transaction()` would first try to roll back after an error.
@@ -197,12 +197,18 @@ class PostgresStore(Store):
     # -- runs ------------------------------------------------------------------------------
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """See `Store.begin_run`. Each cluster has its own runs and limits."""
+        """Begin or continue a life of the cluster; return how many earlier tasks were lost.
+
+        Other clusters in the same database are not affected.
+        """
         self._cluster = storable(run.cluster)  # the name of a directory may be invalid as text
         return super().begin_run(Run(run.key, self._cluster), now_s)
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
-        """See `Store.pending`. Tasks that this user has not signed are omitted."""
+        """Return a page of unfinished tasks, without those that this user has not signed.
+
+        `Store.pending` describes the arguments and the result.
+        """
         found, next_place = super().pending(after, bytes_max)
         with self._tables() as tables:
             tasks = tables.resolve([task for task in found if self._signer.fits_task(task)])
@@ -215,14 +221,14 @@ class PostgresStore(Store):
         return tasks, next_place
 
     def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
-        """See `Store.functions`. Definitions that do not match their digest are omitted."""
+        """Return the pickled functions with these digests, without unknown or altered ones."""
         found = super().functions(digests)
         return [each for each in found if digest_of([each.data, *each.frames]) == each.digest]
 
     # -- keeping ---------------------------------------------------------------------------
 
     def apply(self, records: Sequence[Record]) -> None:
-        """See `Store.apply`. Characters that PostgreSQL cannot store are replaced."""
+        """Store all of these records or none; replace characters that PostgreSQL refuses."""
         if self._has_slices is None and any(map(is_slice, records)):
             with self._tables() as tables:
                 self._has_slices = allow_slices(tables.connection)
@@ -239,7 +245,10 @@ class PostgresStore(Store):
         self._pruning.put_count += tables.put_count
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
-        """See `Store.cull`. Each cluster deletes only its own tasks."""
+        """Delete some of this cluster's oldest tasks if they exceed the limits.
+
+        Return 0 if there is nothing more to delete. `Store.cull` has the rules.
+        """
         self._pruning.own = f"run IN ({listed(run.number for run in self.runs())})"
         return super().cull(limits, now_s)
 

@@ -88,7 +88,7 @@ _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 
 
 class PostgresTables(Tables):
-    """The tables of a PostgreSQL database, for a run and the keys of a user.
+    """The tables of a PostgreSQL history; new rows are signed with the user's key.
 
     Attributes
     ----------
@@ -122,7 +122,7 @@ class PostgresTables(Tables):
         self._has_copied = False  # the table `batch` is emptied only by the commit
 
     def execute(self, statement: str, *values: object) -> psycopg.Cursor[Any]:
-        """See `Tables.execute`."""
+        """Run a statement with the values for its question marks; return its cursor."""
         # Not prepared, because the server hashes a list of ids only if it plans with it.
         return self.connection.execute(_query(statement), values, prepare=False, binary=True)
 
@@ -133,33 +133,51 @@ class PostgresTables(Tables):
             yield from rows
 
     def pending(self, after: int) -> Iterable[Row]:
-        """See `Tables.pending`. Each row ends with its signature."""
+        """Yield the rows of this cluster's unfinished tasks that follow the rowid `after`.
+
+        Each has the columns that `Tables.pending` describes, and then its signature.
+        """
         return self._stream(PENDING_FETCH_COUNT, _PENDING, self.run, after)
 
     # -- writing ---------------------------------------------------------------------------
 
     def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
-        """See `Tables.slices_between`."""
+        """Return a client's stored slices that begin at a task number from `first` to `last`.
+
+        A slice is one row for consecutive tasks of a map. For each, return the number of its
+        first task, its number of tasks, its rowid and its status.
+        """
         return self._cursor.execute(_NEAR, [storable(client), first, last]).fetchall()
 
     def has_row(self, first: TaskId, last: TaskId) -> bool:
-        """See `Tables.has_row`."""
+        """Return whether a row has a task id from `first` to `last`, inclusive.
+
+        Both ids must have the same length, and only ids of that length count, because only
+        these sort by their numbers.
+        """
         bounds = [storable(first), storable(last), len(first)]
         return bool(self._cursor.execute(_ANY_ROW, bounds).fetchall())
 
     def reserve(self, count: int) -> int | None:
-        """See `Tables.reserve`. The sequence leaves room for the longest slice."""
+        """Reserve rowids for `count` tasks that share one row, and return the first.
+
+        Return None if this database needs a row for each task. Each step of the sequence leaves
+        room for the largest possible count.
+        """
         return self._cursor.execute(_RESERVE).fetchall()[0][0] if self.takes_slices else None
 
     def take(self, rowid: int) -> Row:
-        """See `Tables.take`."""
+        """Delete a row that holds several pending tasks of a map, and return its content.
+
+        That is its `SHARED_COLUMNS`, the columns with the arguments, and the signatures.
+        """
         row = self._cursor.execute(_TAKE, [rowid]).fetchone()
         if row is None:
             raise StoreError("PostgreSQL: another program has just changed unfinished tasks")
         return row
 
     def put_parts(self, parts: Sequence[SliceRow]) -> None:
-        """See `Tables.put_parts`."""
+        """Sign and insert rows that each hold consecutive tasks of a map."""
         if not parts:
             return
         rows: list[Row] = []
@@ -170,7 +188,7 @@ class PostgresTables(Tables):
         self._copy(_COPY_PARTS, _PART_TYPES, self._mended(rows))
 
     def put_tasks(self, rows: Sequence[Row]) -> None:
-        """See `Tables.put_tasks`."""
+        """Sign and insert one row per task; a known pending task only gets its outcome."""
         if self._has_copied:
             self._cursor.execute(b"TRUNCATE batch")
         self._has_copied = True
@@ -182,18 +200,21 @@ class PostgresTables(Tables):
         self.put_count += len(rows)
 
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
-        """See `Tables.put_each`."""
+        """Run an SQL statement once for each row, with that row as its parameters."""
         if rows:
             self._cursor.executemany(_query(statement), self._mended(rows))
 
     def put_values(self, rows: Sequence[Row]) -> None:
-        """See `Tables.put_values`. No other cluster deletes them before their tasks exist."""
+        """Store long values that several tasks share, given as pairs of key and value.
+
+        A lock keeps other clusters from deleting them as unused before their tasks are stored.
+        """
         if rows:
             self.execute(f"SELECT pg_advisory_xact_lock_shared({_VALUES_LOCK})")
         super().put_values(rows)
 
     def lock_values(self) -> bool:
-        """See `Tables.lock_values`."""
+        """Lock the table `shared_values`; return False if another cluster is adding to it."""
         return bool(self.number(f"SELECT pg_try_advisory_xact_lock({_VALUES_LOCK})"))
 
     def _copy(self, statement: bytes, types: Sequence[str], rows: Iterable[Row]) -> None:
@@ -215,11 +236,14 @@ class PostgresTables(Tables):
     # -- finding ---------------------------------------------------------------------------
 
     def compare(self, condition: Compare, values: list[object]) -> str:
-        """See `Tables.compare`. It cannot write $regex."""
+        """Return a comparison as an SQL condition, and append its parameters to `values`.
+
+        The condition is never NULL. ``$regex`` is not supported.
+        """
         return sql.compare(condition, values)
 
     def ordering(self, direction: str) -> str:
-        """See `Tables.ordering`."""
+        """Return the ORDER BY term for "ASC" or "DESC" in which NULL counts as smallest."""
         return "DESC NULLS LAST" if direction == "DESC" else "ASC NULLS FIRST"
 
     def select(
@@ -230,7 +254,10 @@ class PostgresTables(Tables):
         limit: int | None,
         within: str,
     ) -> list[dict[str, object]]:
-        """See `Tables.select`. Pickles that this user has not signed are None."""
+        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
+
+        Pickles that this user has not signed are replaced with None.
+        """
         more = columns_to_check(keys)
         columns = {key: column(key) for key in keys} | more
         condition = self._without_regex(condition, order, limit, within)
@@ -243,13 +270,18 @@ class PostgresTables(Tables):
         return [legible(record) for record in records]
 
     def delete(self, condition: Condition) -> int:
-        """See `Tables.delete`."""
+        """Delete the matching tasks, and return how many there were."""
         return super().delete(self._without_regex(condition, (), None, "TRUE"))
 
     def _without_regex(
         self, condition: Condition, order: Sequence[str], limit: int | None, within: str
     ) -> Condition:
-        """Return a condition for the server that matches at least the first `limit` tasks."""
+        """Replace a condition that has ``$regex`` with the ids of the tasks that match it.
+
+        PostgreSQL lacks Python's regular expressions, so they are evaluated here. Only the
+        first `limit` tasks in this `order` are listed. A condition without ``$regex`` stays as
+        it is.
+        """
         wide = sql.widened(condition)
         if wide == condition:
             return condition
@@ -261,9 +293,10 @@ class PostgresTables(Tables):
         return Compare("msg_id", "$in", tuple(islice(found, limit)))
 
     def resolve(self, records: list[dict[str, object]]) -> list[dict[str, object]]:
-        """Replace the keys of shared values with these; return the records that are whole.
+        """Fill in the long values that these tasks store by key in `shared_values`.
 
-        Signatures cover only the keys. So a value that does not match its key becomes None.
+        Signatures cover only the keys, so a value that does not match its key becomes None.
+        Return the tasks to which this has not happened.
         """
         places = [
             (record, name, key)

@@ -125,7 +125,10 @@ class Checkpointer:
         return self._thread is not None and self._thread.is_alive()
 
     def start(self, writer: sqlite3.Connection) -> None:
-        """Begin a checkpoint; use `writer` if it has the file to itself."""
+        """Begin to move the write-ahead log into the database file, in a thread.
+
+        If the connection `writer` has locked out all others, it does the work itself, at once.
+        """
         self.is_due = False
         if writer.execute("PRAGMA locking_mode").fetchone() == ("exclusive",):
             writer.execute(_CHECKPOINT).fetchall()
@@ -147,7 +150,7 @@ class Checkpointer:
 
 
 def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> int:
-    """Return how many pages of the log readers have kept from moving."""
+    """Move the write-ahead log into the file; return how many pages readers have held back."""
     # After an error the log keeps its content, and the writer reports what is wrong.
     with contextlib.closing(db), contextlib.closing(reader), contextlib.suppress(sqlite3.Error):
         # SQLite before 3.51.3 can corrupt the file if the writer restarts the log just as a

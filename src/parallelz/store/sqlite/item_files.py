@@ -37,7 +37,7 @@ from parallelz.system.files.syncing import sync_folder
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):
-    """Where the frames of an entry are."""
+    """Where the buffers of one journal entry are in a file beside the database."""
 
     file: int
     start: int
@@ -66,7 +66,9 @@ def _path_of(database: Path, number: int) -> Path:
 
 
 class ItemFiles:
-    """Writes, reads and removes the files of a database. Changes may raise OSError.
+    """Writes, reads and removes the files beside the database that hold large items of maps.
+
+    Methods that change a file may raise OSError.
 
     Parameters
     ----------
@@ -145,7 +147,7 @@ class ItemFiles:
         return [FiledFrame(ref, self) for ref in refs]
 
     def read(self, item: FiledItem) -> bytes:
-        """Return an item or a frame.
+        """Read a large argument or result from its file beside the database.
 
         Raises
         ------
@@ -180,11 +182,11 @@ class ItemFiles:
         return not is_suspect or not files.has_hole(fd, item.start, end)
 
     def view(self, ref: SharedRef) -> memoryview:
-        """See `MemoryHolder`."""
+        """Read the bytes that `ref` names from their file, and return a read-only view."""
         return memoryview(self.read(FiledItem(ref.segment, ref.offset, ref.nbytes)))
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """See `MemoryHolder`."""
+        """Read the bytes that each of `refs` names, and return writable copies."""
         return [memoryview(bytearray(self.view(ref))) for ref in refs]
 
 

@@ -21,12 +21,12 @@ _PUT_ITEM = "INSERT INTO payloads (msg_id, part, file, start, size) VALUES (?, ?
 
 
 def journal_bytes(tables: Tables) -> int:
-    """Return the size of the items that the journal refers to."""
+    """Return the bytes in item files that belong to journal entries, and to no row yet."""
     return sum(sum(extent.sizes) for extent in _extents(tables))
 
 
 def used_bytes(tables: Tables) -> int:
-    """Return the size of the items that tasks refer to."""
+    """Return the bytes in item files that the rows of tasks still refer to."""
     return tables.number("SELECT sum(used_bytes) FROM item_files")
 
 
@@ -40,7 +40,9 @@ def remove_unused(tables: Tables, files: ItemFiles) -> None:
 
 
 def sparsest(tables: Tables, files: ItemFiles, unused_bytes_max: int) -> int | None:
-    """Return the file to give up, if any: one that is unused, or the one that is used least.
+    """Return the number of the item file to remove next, or None if all should stay.
+
+    That is a file that no task uses, or else the one with the smallest share in use.
 
     Parameters
     ----------
@@ -57,7 +59,11 @@ def sparsest(tables: Tables, files: ItemFiles, unused_bytes_max: int) -> int | N
 
 
 def move_items(tables: SqliteTables, files: ItemFiles, number: int, file_bytes: int) -> None:
-    """Append the items that are used in a file to the latest one, and refer to them there."""
+    """Copy the items that tasks still use from the file `number` to the latest file.
+
+    Their rows then refer to the copies, so that the old file can be removed. A new file is
+    begun if the latest has reached `file_bytes`.
+    """
     files.retire(number)
     found: dict[tuple[str, int], bytes] = {}
     for task_id, part, start, size in tables.execute(_ITEMS, number).fetchall():
@@ -76,7 +82,7 @@ def _used(tables: Tables) -> dict[int, int]:
 
 
 def _awaited(tables: Tables) -> set[int]:
-    """Return the files that the journal refers to."""
+    """Return the numbers of the item files that entries of the journal refer to."""
     return {extent.file for extent in _extents(tables)}
 
 

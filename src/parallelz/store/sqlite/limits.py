@@ -35,7 +35,7 @@ class SqlitePruning(Pruning):
     _counted: tuple[int, int, int] | None = None  # tasks, next rowid, data_version
 
     def count(self, tables: Tables, count_max: int) -> int:
-        """See `Pruning.count`."""
+        """Return the number of stored tasks, or an upper bound that is at most `count_max`."""
         version = tables.number("PRAGMA data_version")  # changes when another process writes
         rowids = _rowids(tables)
         if self._counted is not None and self._counted[2] == version:
@@ -55,13 +55,16 @@ class SqlitePruning(Pruning):
         return pages * tables.number("PRAGMA page_size") - journal_bytes + items_bytes
 
     def forgot(self, tables: Tables, doomed: list[Old], *, keeps_rows: bool) -> None:
-        """See `Pruning.forgot`."""
+        """Update the cached number of tasks after those in `doomed` have been deleted.
+
+        With `keeps_rows`, only their data was deleted, so the number stays.
+        """
         if self._counted is not None and not keeps_rows:
             count = self._counted[0] - sum(each.task_count for each in doomed)
             self._counted = (count, _rowids(tables).stop, self._counted[2])
 
     def forget_count(self) -> None:
-        """See `Pruning.forget_count`."""
+        """Discard the cached counts, because tasks were deleted by other means than pruning."""
         self._counted = self._row_count = None
 
     def _bytes_elsewhere(self, tables: Tables) -> int:
@@ -70,7 +73,7 @@ class SqlitePruning(Pruning):
 
 
 def _rowids(tables: Tables) -> range:
-    """Return the numbers from the first task to the last."""
+    """Return the range of rowids from the first stored task to the last."""
     first = tables.number("SELECT min(rowid) FROM task_rows") or 1
     return range(first, tables.number(f"SELECT {tables.NEXT_ROWID}"))
 
@@ -92,7 +95,11 @@ def delete_unused_functions(tables: Tables) -> None:
 
 
 def tighten(tables: Tables) -> int:
-    """Free the room of data that versions before 9 removed; return how many rows were seen."""
+    """Rewrite some rows whose data an older release has deleted, to free their room.
+
+    Before version 9 of the tables, such rows kept their pages. Return how many rows were
+    examined; 0 means that none are left.
+    """
     rows = tables.execute(_LOOSE).fetchall()
     for statement in rewriting() if rows else ():
         tables.execute(statement.format(rowids=listed(at for at, is_bare in rows if is_bare)))

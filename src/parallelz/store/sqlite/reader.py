@@ -113,7 +113,10 @@ class SqliteReader(Store):
             db.executescript(_WITHOUT_ITEM_FILES)
 
     def _tasks_of(self, run: int | None) -> str:
-        """See `Store._tasks_of`. There is an index of times, but none of runs."""
+        """Return an SQL condition for the tasks of one life of the cluster; None: of all.
+
+        It also limits the time of submission, because only that column has an index.
+        """
         sql = super()._tasks_of(run)
         for each in () if run is None else self.runs():
             if each.number == run:
@@ -202,7 +205,10 @@ class EndedTasks:
         return [row[:-1] for row in rows[-self._count_max :]]
 
     def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
-        """Return the first rowids, until their rows have more tasks than a call returns."""
+        """Return the rowids of the first `rows`, until these hold more than `count_max` tasks.
+
+        Each row is given as its rowid and its number of tasks.
+        """
         rowids: list[int] = []
         left_count = self._count_max
         for rowid, count in rows:

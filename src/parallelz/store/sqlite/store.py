@@ -253,7 +253,10 @@ class SqliteStore(Store):
     # -- runs ------------------------------------------------------------------------------
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """See `Store.begin_run`. All runs in a file belong to one cluster."""
+        """Begin or continue a life of the cluster; return how many earlier tasks were lost.
+
+        All lives in one file count as those of the same cluster.
+        """
         with self._tables() as tables:
             if files_of(self._path) and not tables.number("SELECT count(*) FROM runs"):
                 # Their database was moved away, perhaps into an archive.
@@ -263,7 +266,10 @@ class SqliteStore(Store):
         return super().begin_run(run, now_s)
 
     def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """See `Store.settle_limits`."""
+        """Return the history's limits to use now, and fit the journal and log sizes to them.
+
+        `Store.settle_limits` says how they follow from `wanted`.
+        """
         limits = super().settle_limits(wanted)
         self._budget = DiskBudget.within(limits.bytes_max)
         with self._failures():
@@ -273,7 +279,7 @@ class SqliteStore(Store):
     # -- keeping ---------------------------------------------------------------------------
 
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
-        """See `Store.append`."""
+        """Append records to the journal as one entry; their `frames` go to an item file."""
         data = msgspec.msgpack.encode(records)
         with self._tables(writes=True) as tables:
             extent = None
@@ -283,7 +289,10 @@ class SqliteStore(Store):
             tables.execute(_APPEND, tables.run, len(records), data, record.VERSION, extent)
 
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
-        """See `Store.journaled`."""
+        """Return the oldest entries of the journal, or None if it is empty.
+
+        They have at most `count_max` records and `bytes_max` bytes, but are at least one entry.
+        """
         records: list[msgspec.Raw] = []
         frames: list[Buffer] = []
         entry_count = run = last = nbytes = 0
@@ -308,7 +317,10 @@ class SqliteStore(Store):
         return Journaled(run, last, entry_count, records, frames) if entry_count else None
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
-        """See `Store.fold`."""
+        """Turn journal entries into rows and delete the entries, in one transaction.
+
+        `records` are the decoded records of the entries in `journaled`.
+        """
         with self._tables(writes=True) as tables:
             tables.run = journaled.run
             write(tables, records)
@@ -339,7 +351,7 @@ class SqliteStore(Store):
     # -- forgetting ------------------------------------------------------------------------
 
     def delete(self, condition: Condition) -> int:
-        """See `Store.delete`. The files shrink."""
+        """Delete the matching tasks and shrink the files; return how many tasks there were."""
         count = super().delete(condition)
         with self._tables() as tables:
             budget = DiskBudget.within(self._pruning.size(tables))
@@ -351,7 +363,11 @@ class SqliteStore(Store):
         return count
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
-        """See `Store.cull`. The files shrink, except a database of version 1 of the tables."""
+        """Delete some of the oldest tasks if the history exceeds its limits, and shrink it.
+
+        Return 0 if there is nothing more to do. `Store.cull` has the rules. A database that was
+        created with version 1 of the tables cannot shrink.
+        """
         with self._tables() as tables:
             is_full = self._pruning.size(tables) > (limits.bytes_max or math.inf)
         count = 0
@@ -370,7 +386,11 @@ class SqliteStore(Store):
             item_usage.remove_unused(tables, self._files)
 
     def _give_up_a_file(self, unused_bytes_max: int) -> bool:
-        """Remove unused files, or move the items out of a sparse one; return whether it did."""
+        """Remove unused files of large items, or else empty and remove the least used one.
+
+        Partly used files stay while they waste at most `unused_bytes_max` together. Return
+        whether the chosen file is gone.
+        """
         with self._tables() as tables:
             number = item_usage.sparsest(tables, self._files, unused_bytes_max)
             if number is None:
@@ -440,7 +460,11 @@ def _check_access(path: Path, descriptor: int) -> None:
 
 
 def _shorten_log(db: sqlite3.Connection) -> None:
-    """Write now, because the first write after a checkpoint truncates the log, slowly."""
+    """Truncate the write-ahead log now, with a write that changes nothing.
+
+    The first write after a checkpoint does this slow work, which would otherwise delay a
+    task's.
+    """
     with contextlib.suppress(sqlite3.OperationalError), db:  # the next record reports errors
         db.execute("BEGIN IMMEDIATE")
         (version,) = db.execute("PRAGMA user_version").fetchone()

@@ -87,7 +87,10 @@ _IDS = "SELECT msg_id FROM task_rows WHERE rowid IN ({rowids})"
 
 
 def rewriting(of_slices: Sequence[str] = (), of_rows: Sequence[str] = ()) -> tuple[str, str]:
-    """Return statements that clear columns of the tasks with the `{rowids}`, and free the room.
+    """Return SQL that sets columns to NULL for some rows, and frees their room.
+
+    `of_slices` and `of_rows` name the columns in the tables `slices` and `task_rows`. The
+    caller fills in the placeholder ``{rowids}``.
 
     SQLite does not merge the pages of rows that shrink in place. Setting the rowid makes it
     delete each row and insert it again, which does.
@@ -100,7 +103,7 @@ def rewriting(of_slices: Sequence[str] = (), of_rows: Sequence[str] = ()) -> tup
 
 
 class SqliteTables(Tables):
-    """The tables of an SQLite database, for a run.
+    """The tables of an SQLite history; new tasks belong to the cluster's life number `run`.
 
     Parameters
     ----------
@@ -129,16 +132,19 @@ class SqliteTables(Tables):
         self._next_rowid = 0  # 0: unknown
 
     def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
-        """See `Tables.execute`."""
+        """Run a statement with the values for its question marks; return its cursor."""
         return self._db.execute(statement, values)
 
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
-        """See `Tables.put_each`."""
+        """Run an SQL statement once for each row, with that row as its parameters."""
         if rows:
             self._db.executemany(statement, rows)
 
     def pending(self, after: int) -> Iterator[Row]:
-        """See `Tables.pending`."""
+        """Yield the rows of the cluster's unfinished tasks that follow the rowid `after`.
+
+        Arguments that are in files are read. `Tables.pending` describes the columns.
+        """
         count = len(RESTORED_KEYS)
         for row in self.execute(_PENDING, self.run, after):
             task = self._with_items(dict(zip(RESTORED_KEYS, row[-count:], strict=True)))
@@ -147,7 +153,10 @@ class SqliteTables(Tables):
             yield (*row[:-count], *task.values())
 
     def _with_items(self, record: dict[str, object]) -> dict[str, object]:
-        """Read the payloads of a record that are in files, or note why they are `MISSING`."""
+        """Fill in a task's arguments and result if they are stored in files; return the task.
+
+        If a file is missing, the value becomes None, and the key `MISSING` says why.
+        """
         for name in _LARGE_PARTS:
             if isinstance(place := record.get(name), str):
                 try:
@@ -157,41 +166,59 @@ class SqliteTables(Tables):
         return record
 
     def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
-        """See `Tables.slices_between`."""
+        """Return a client's stored slices that begin at a task number from `first` to `last`.
+
+        A slice is one row for consecutive tasks of a map. For each, return the number of its
+        first task, its number of tasks, its rowid and its status.
+        """
         return self._db.execute(_NEAR, (client, first, last))
 
     def has_row(self, first: TaskId, last: TaskId) -> bool:
-        """See `Tables.has_row`."""
+        """Return whether a row has a task id from `first` to `last`, inclusive.
+
+        Both ids must have the same length, and only ids of that length count, because only
+        these sort by their numbers.
+        """
         return bool(self._db.execute(_ANY_ROW, (first, last, len(first))).fetchone())
 
     def reserve(self, count: int) -> int:
-        """See `Tables.reserve`."""
+        """Reserve consecutive rowids for `count` tasks, and return the first."""
         if not self._next_rowid:
             self._next_rowid = self.number(f"SELECT {self.NEXT_ROWID}")
         self._next_rowid += count
         return self._next_rowid - count
 
     def take(self, rowid: int) -> Row:
-        """See `Tables.take`."""
+        """Delete a row that holds several pending tasks of a map, and return its content.
+
+        That is its `SHARED_COLUMNS`, the columns with the arguments, and None for the
+        signatures.
+        """
         row: Row = self._db.execute(_READ, [rowid]).fetchone()
         self.reserve(0)  # now, because the rowids of this slice will look free
         self._db.execute("DELETE FROM task_rows WHERE rowid = ?", [rowid])
         return row
 
     def put_parts(self, parts: Sequence[SliceRow]) -> None:
-        """See `Tables.put_parts`."""
+        """Insert rows that each hold consecutive tasks of a map."""
         self._db.executemany(_PUT_ROW, [(part.rowid, *part.row()) for part in parts])
         slices = (part for part in parts if not part.is_alone)
         self._db.executemany(_PUT_SLICE, [(p.task_id, p.client, *p.details()) for p in slices])
         self._next_rowid = 0
 
     def put_rows(self, batch: TableRows) -> None:
-        """See `Tables.put_rows`."""
+        """Write the rows of single tasks, engines, functions and absent clients.
+
+        A function that is stored already becomes the newest, so that it is deleted last.
+        """
         self.put_each(_RENEW_FUNCTION, [(digest,) for digest in batch.functions])
         super().put_rows(batch)
 
     def put_tasks(self, rows: Sequence[Row]) -> None:
-        """See `Tables.put_tasks`. Large payloads are in their own table."""
+        """Insert one row per task; a task that is known and pending only gets its outcome.
+
+        Large arguments and results go to the table `payloads`.
+        """
         columns = dict(zip(COLUMNS, zip(*rows, strict=True), strict=True))
         large = {name: _taken_out(columns, name) for name in _LARGE_PARTS}
         # Most tasks have no tags, dependencies or error. Passing NULL would double their cost.
@@ -214,7 +241,10 @@ class SqliteTables(Tables):
             self.execute(_USE_FILES, last)
 
     def column(self, key: str) -> str:
-        """See `Tables.column`."""
+        """Return the SQL expression that selects a field of tasks, such as "status".
+
+        For a payload that is in a file, it selects a string that says where.
+        """
         return _WITH_FILED.get(key) or column(key)
 
     def select(
@@ -225,13 +255,20 @@ class SqliteTables(Tables):
         limit: int | None,
         within: str,
     ) -> list[dict[str, object]]:
-        """See `Tables.select`."""
+        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
+
+        Arguments and results that are stored in files are read from there.
+        """
         return [*map(self._with_items, super().select(condition, keys, order, limit, within))]
 
     def page(
         self, condition: Condition, keys: Sequence[str], within: str
     ) -> list[dict[str, object]]:
-        """See `Tables.page`. What the tasks of a slice share is read once."""
+        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
+
+        They are in any order. Tasks of a map that share a row come as one dictionary, whose
+        ``items`` has the values in which they differ.
+        """
         single, sliced, values = self.sources(condition, within)
         columns = ", ".join(map(self.column, keys))
         rows = self.execute(f"SELECT {columns} FROM {single}", *values)
@@ -248,7 +285,10 @@ class SqliteTables(Tables):
         return records
 
     def compare(self, condition: Compare, values: list[object]) -> str:
-        """See `Tables.compare`."""
+        """Return a comparison as an SQL condition, and append its parameters to `values`.
+
+        The condition is always true or false, never NULL.
+        """
         key, name, value = condition
 
         def operand() -> str:
@@ -292,7 +332,11 @@ def _regexp(pattern: str, value: object) -> bool:
 
 
 def _taken_out(columns: dict[str, Any], name: str) -> list[Row]:
-    """Remove the large values from a column and from that of its frames; see `_PUT_LARGE`."""
+    """Take the large values out of the column `name`, which is "payload" or "data".
+
+    They and their frames become None in `columns`. Return them as parameters for `_PUT_LARGE`,
+    which stores them in the table `payloads`.
+    """
     place = COLUMNS.index(name)
     names = COLUMNS[place : place + 3]
     data, frames, sizes = (list(columns[each]) for each in names)
