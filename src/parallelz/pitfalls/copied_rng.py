@@ -173,7 +173,11 @@ def _is_sampler(value: object) -> bool:
 
 
 def _is_reached(path: _Path, function: object) -> bool:
-    """Return whether the code may follow a path to its generator."""
+    """Return whether `function` may follow a path of attributes to a random generator.
+
+    This is a guess from names. For ``model.sampler.rng``, the code must usually mention both
+    ``sampler`` and ``rng``.
+    """
     hops = list(zip(path.holders, path.attributes, strict=True))
     is_sampler = path.found.source is not path.found.generator
     is_all_own = all(is_own(type(holder).__module__) for holder in path.holders)
@@ -260,7 +264,7 @@ def check_unseeded_in_modules(function: object, *, are_forks: bool) -> Iterator[
 
 
 def never_renewed(values: Iterable[ModuleValue], code: object) -> list[ModuleValue]:
-    """Return the generators among the values that the code neither replaces nor seeds."""
+    """Return the random generators among `values` that `code` neither replaces nor seeds."""
     generators = (each for each in values if is_copied_generator(each.value))
     return [each for each in generators if not _is_renewed(each.name, code)]
 

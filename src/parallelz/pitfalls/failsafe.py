@@ -15,7 +15,7 @@ Args = TypeVarTuple("Args")
 
 
 def findings_of(check: Callable[[*Args], Iterable[T]], *args: *Args) -> list[T]:
-    """Return what a check yields, up to its failure if it fails."""
+    """Return what ``check(*args)`` yields; if it raises, what it has yielded so far."""
     found: list[T] = []
     try:
         found.extend(check(*args))

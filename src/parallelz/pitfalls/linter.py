@@ -77,7 +77,10 @@ class Linter:
         self._call_checks: list[WeakMethod[CallsCheck]] = []
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
-        """Return ``dump(*args)``, and then check the functions that it has pickled by value."""
+        """Pickle something with ``dump(*args)``, and warn about the functions in it.
+
+        Only functions that are pickled by value are checked. Return what `dump` returns.
+        """
         functions: dict[FunctionType, PickledFunction] = {}
         token = pickled_functions.set(functions)
         try:
@@ -97,7 +100,11 @@ class Linter:
         definition: Definition,
         mode: MapMode = DEFAULT_MODE,
     ) -> None:
-        """Check what the function of a task carries, and what it reads from modules."""
+        """Warn if a function uses copied random generators or changed module variables.
+
+        The second check is skipped if `mode` says that the map sends such changes to the
+        engines.
+        """
         self._with_changes.pop(definition.digest, None)
         if mode.module_changes:
             self._with_changes.put(definition.digest, None)
@@ -119,7 +126,11 @@ class Linter:
     def check_other_changes(
         self, function: Callable[..., object], definition: Definition, known: Set[str]
     ) -> None:
-        """Check what a map reads from modules, apart from the changes with these labels."""
+        """Warn if a map's function reads module variables that differ on engines.
+
+        `known` has the labels, such as ``config.N``, of the changes that the map deals with
+        itself. Those get no warning.
+        """
         check = partial(self.modules.check, function, definition.digest, known=known)
         _warn(findings_of(lambda: check(list(values_read_by(function)))))
 
@@ -131,7 +142,7 @@ class Linter:
         is_seeded: bool,
         are_forks: bool,
     ) -> None:
-        """Check whether the random numbers of a map differ between items, and repeat."""
+        """Warn if a map's random numbers may be equal for all items, or ignore its seed."""
         # Elsewhere, an initializer or a direct call may have replaced the generators.
         if self.mode.fresh_workers and (is_seeded or are_forks):
             check = partial(copied_rng.check_unseeded_in_modules, are_forks=are_forks)
@@ -149,7 +160,7 @@ class Linter:
         is_seeded: bool,
         are_forks: bool,
     ) -> None:
-        """Check what `parallelz.map` reads from modules through its objects and items."""
+        """Warn about modules' random generators that a map reaches through its objects."""
         if not user_modules.current().sources:
             return
         from parallelz.pitfalls import indirect_reads  # many programs have no modules
@@ -177,13 +188,20 @@ class Linter:
             self._awaiting_rows[check.func] = check
 
     def watch_calls(self, method: CallsCheck) -> None:
-        """Let a method check all calls that are submitted while its object exists."""
+        """Register a method that gets all later calls, and yields warnings about them.
+
+        It is held by a weak reference, so the checking ends when its object is freed.
+        """
         self._call_checks.append(WeakMethod(method, self._call_checks.remove))
 
     def check_surroundings(
         self, function: object, definition: Definition, now_s: float
     ) -> None:
-        """Check the directory and the environment before a call, unless it is one of many."""
+        """Warn if the program has changed its directory or environment variables.
+
+        Engines do not follow such a change. To save time, most calls beyond `LOOKS_PER_S` in
+        one second are not checked.
+        """
         parts = self._parts_set.get(definition.digest)
         if now_s > self._renewal_s:
             self._looks_left, self._renewal_s = LOOKS_PER_S, now_s + 1
@@ -226,7 +244,11 @@ class Linter:
     def check_calls(
         self, name: str, calls: Sequence[Call], copies_count: int = 1, function: object = None
     ) -> None:
-        """Check the arguments of calls that were just pickled; see `SentGenerators.check`."""
+        """Warn about pitfalls in the arguments of calls that were just pickled.
+
+        An example is one random generator in several calls. `name` is the name of the called
+        function, and `copies_count` is how many engines get each call.
+        """
         if self._awaiting_rows:
             checks, self._awaiting_rows = self._awaiting_rows, {}
             rows = [args for _, args, _ in islice(calls, ROWS_MAX)]
@@ -242,17 +264,25 @@ class Linter:
     def check_unsent(
         self, name: str, calls: Sequence[Call], copies_count: int, function: object
     ) -> None:
-        """Do `check_calls` for arguments that are not pickled with their calls."""
+        """Warn about pitfalls in arguments that were not pickled with their calls.
+
+        Forks inherit such arguments. No pickler has noticed random generators in them, so
+        unlike `check_calls`, this always searches for those.
+        """
         copied_generators.clear()
         self.check_calls(name, calls)
         _warn(findings_of(self._generators.check, name, calls, copies_count, function))
 
     def forget_calls(self) -> None:
-        """Forget earlier calls, because some were cancelled, and the user may repeat them."""
+        """Forget the random generators sent so far; the user may repeat cancelled calls."""
         self._generators = SentGenerators()
 
     def check_engines(self, warn: Callable[[CorrectnessWarning], object] | None = None) -> None:
-        """Check engines that have joined. `warn` passes a warning on to the user's thread."""
+        """Warn if new engines lack variables that the client has set on the others.
+
+        Outside the user's thread, pass `warn`, a function that hands the warning to that
+        thread.
+        """
         if not self._conflicts.have_engines_changed():
             return
         for text in findings_of(self._conflicts.check_engines):
@@ -274,7 +304,7 @@ def check_open_files(function: object, resources: ProgramResources | None) -> No
 
 
 def check_cached_chunks(function: object) -> None:
-    """Check the function of a map that has a cache, and was given a `chunksize`."""
+    """Warn that `chunksize` has no effect on a cached map, if its function is async."""
     if any(findings_of(lambda: map(inspect.iscoroutinefunction, walk(function)))):
         warn_user(
             "chunksize has no effect with cache=, so each worker awaits only one coroutine at a"
@@ -294,7 +324,7 @@ def check_results(function: object, results: Iterable[object]) -> None:
 
 
 def seeded_by_program() -> Sequence[str]:
-    """Return the modules whose generators have seeds here; engines then watch them."""
+    """Return the modules whose global random generator the program has seeded."""
     return findings_of(program_seeds.seeded_modules)
 
 
@@ -310,9 +340,10 @@ def watching_variables(sequence: Iterable[object], function: object) -> Iterable
 
 
 def _watched(source: Iterable[object], read: WatchedVariables) -> Iterator[Iterable[object]]:
-    """Yield the items in parts; check the variables after the first two items and at the end.
+    """Yield the items of `source` in groups; warn if reading changes a watched variable.
 
-    The end alone would not do, because a generator may restore what it has set.
+    The variables in `read` are checked after each of the first two items, and at the end. The
+    end alone would not do, because a generator may restore what it has set.
     """
     items = chain(source)  # calls `iter` only once, because that rewinds some readers
     for is_first in (True, False):

@@ -41,7 +41,7 @@ WATCHED_LENGTH_MAX = 100  # of a container whose items each call compares
 
 
 class Watch(NamedTuple):
-    """Notices when the program changes a `ModuleValue`, without keeping large data alive."""
+    """Notices a change of a module's variable, without keeping large data alive."""
 
     module: str
     name: str
@@ -49,7 +49,7 @@ class Watch(NamedTuple):
     cell_count: int  # of the notebook, whose next cell may change it
 
     def has_changed(self) -> bool:
-        """Return whether the program may have changed it since."""
+        """Return whether the variable may have changed since this watch was created."""
         value: object = sys.modules.get(self.module)
         for name in self.name.split("."):
             value = getattr(value, name, MISSING)
@@ -87,9 +87,11 @@ class ModuleVariables:
         values: list[ModuleValue],
         known: Set[str] = frozenset(),
     ) -> Iterator[str]:
-        """Yield a warning if `values`, which a function reads, are different on engines.
+        """Yield a warning if `function` reads module variables that differ on engines.
 
-        The function's map deals with the changes whose labels are `known`.
+        `values` are the variables that it reads, and `digest` identifies the pickled function.
+        `known` has the labels, such as ``config.N``, of the changes that the map deals with
+        itself.
         """
         self.watches.pop(digest, None)
         if snapshots.own_names:
@@ -116,7 +118,7 @@ class ModuleVariables:
             yield _warning(name_of(function), changed)
 
     def _changes_of(self, read: ModuleValue) -> Iterator[Change]:
-        """Yield the changes of a variable, and of the objects in it."""
+        """Yield the changes to a module's variable and its contents since the import."""
         holder: object = sys.modules.get(read.module)
         *classes, name = read.name.split(".")
         for each in classes:
@@ -135,7 +137,10 @@ class ModuleVariables:
             yield from () if inner.checksum else inner.changes()
 
     def _is_altered(self, node: Node, readings: snapshots.Readings) -> bool:
-        """Compare the checksum of an object; of a large one, only once in each cell."""
+        """Return whether an object's checksum has changed since its module's import.
+
+        A large object is read only once in each cell of a notebook.
+        """
         if not node.checksum or node.checksum.nbytes <= snapshots.QUICK_BYTES_MAX:
             return node.is_altered(readings)
         if (key := (node.checksum, len(cells()))) not in self._large:

@@ -33,7 +33,7 @@ class NameConflicts:
         self._checked_engines: object = None
 
     def check_pickled(self, pickled: PickledFunction) -> Iterator[str]:
-        """Yield warnings about the globals that a shipped function reads."""
+        """Yield warnings if a shipped function reads a global that differs on engines."""
         function, names, _, _ = pickled
         if home_of(function) not in MAIN_HOMES:
             return

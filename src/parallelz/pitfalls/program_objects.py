@@ -60,7 +60,7 @@ class _Use(NamedTuple):
 
 
 def _bound_by(function: object) -> list[_Use]:
-    """Return the arguments of a `partial`, or the attributes that a method names."""
+    """Return the arguments that a `partial` binds, or the attributes that a method uses."""
     if type(function) is partial and type(function.func) is FunctionType:
         code = function.func.__code__
         bound = dict(zip(code.co_varnames, function.args, strict=False)) | function.keywords

@@ -68,7 +68,7 @@ class SentGenerators:
             )
 
     def _note(self, found: Found) -> bool:
-        """Remember a generator; return whether an earlier call had it in the same state."""
+        """Record a random generator; return whether it was sent in this state earlier."""
         # Samplers that were made from one generator draw different numbers.
         anchor, state = _anchor_of(found.generator), hash((id(found.source), _state_of(found)))
         try:

@@ -30,7 +30,11 @@ class ReusedModules:
         self._has_warned = False
 
     def check(self, name: str, initializer: object, state: Digest) -> Iterator[str]:
-        """Yield a warning, once. `state` covers the initializer and its arguments."""
+        """Yield a warning if a module may keep data from an earlier pool's initializer.
+
+        `name` is the name of the new initializer, and `state` is a digest of it and its
+        arguments. A client warns only once.
+        """
         own = user_modules.current()
         reached = [*walk(initializer, inside=lambda k: [*sent_with(k), *helpers_of(k)])]
         undone = {each for each in reached if type(each) is FunctionType}
@@ -95,7 +99,11 @@ def _reads_in_import(text: str, words: set[str]) -> bool:
 
 
 def _keeps_results(module: str, words: set[str], undone: set[FunctionType]) -> bool:
-    """Return whether code of a module uses one of these words, and keeps something."""
+    """Return whether a module may cache data that it derives from an initializer's values.
+
+    `words` are the names that the initializer sets. `undone` are the initializer and its
+    helpers, whose own assignments do not count, because the engine undoes them.
+    """
 
     def inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module
         is_class = isinstance(code, type) and code.__module__ == module

@@ -84,7 +84,10 @@ class Surroundings:
         self._variables, self._raw = dict(os.environ), dict(internals.raw_environment())
 
     def note_set(self, parts: set[str]) -> None:
-        """Note that engines set these parts, as the program has them at the next check."""
+        """Record that engines set their own directory or environment variables.
+
+        `parts` has `DIRECTORY`, `VARIABLES` or both. The next check does not warn about these.
+        """
         self._followed |= parts
 
     def check(self, name: str, function: object, own_parts: set[str]) -> Iterator[str]:

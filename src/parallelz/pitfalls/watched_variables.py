@@ -83,7 +83,7 @@ class WatchedVariables:
         self._watched.append((name, read, words, _contents(read(), words)))
 
     def check_first(self, item: object) -> Iterator[str]:
-        """Do `check` after the first item, and then also watch what its methods read."""
+        """Warn of variables changed by the first item; then watch what its methods read."""
         yield from self.check()
         self._add(item, is_item=True)
 
@@ -112,10 +112,11 @@ def _strings_in(code: CodeType) -> Iterator[str]:
 
 
 def _contents(value: object, words: frozenset[str]) -> list[object]:
-    """Return a list that stays equal as long as the parts of a value that code reads do.
+    """Return a list that stays equal while the parts of a value that code reads do.
 
-    If the code names some attributes of an object, or some keys of a dictionary, only these
-    count. So an iterator may keep its progress beside the parameters of the function.
+    `words` are the names and strings in that code. If they include some attributes of an
+    object, or some keys of a dictionary, only these count. So an iterator may keep its progress
+    beside the parameters of the function.
     """
     reader, bytes_left = StateReader(), COMPARED_BYTES_MAX
     found: list[object] = []
