@@ -43,7 +43,9 @@ class _Raised(NamedTuple):
 
 
 class Check:
-    """The check of one map.
+    """Computes `count` items of a map again in the program, and compares the results.
+
+    `streams` are the random streams of the items, or None if the map has no seed.
 
     Parameters
     ----------
@@ -58,7 +60,7 @@ class Check:
         self._cached = cached
 
     def run(self, values: Sequence[object]) -> None:
-        """Compare some of the map's results; give a warning, or write one line."""
+        """Recompute some of a map's results; warn if one differs, or print a summary."""
         found: dict[int, list[Difference]] = {}
         omissions = []
         with _announced_if_slow(), seeding.generators_kept():

@@ -1,4 +1,4 @@
-"""Chooses the cluster of a map: that of its block, a forked one, the kept one, or a new one."""
+"""Chooses a map's cluster: that of its `using` block, or a forked, kept or new one."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class ClusterChoice:
 
     @contextmanager
     def workers(self) -> Iterator[Workers]:
-        """Yield the workers, whose view has the options of the map."""
+        """Start or find the map's engines, and yield a view with the map's options."""
         began_s = time.monotonic()
         with self.lost_forks, ExitStack() as started, self._start(started) as workers:
             ready_s = time.monotonic()

@@ -151,7 +151,10 @@ def _parts_of_table(value: Value) -> dict[str, Value]:
 
 
 def _parts_of_object(value: Value) -> dict[str, Value]:
-    """Return what a copy of an object would be made from."""
+    """Return the attributes, items and arguments that pickle would save for an object.
+
+    The dict is empty for an object that is compared as a whole, such as a date.
+    """
     try:
         reduced = value.__reduce_ex__(4)
     except TypeError:
@@ -230,7 +233,7 @@ def _vary(one: Value, other: Value) -> bool:
 
 
 def _are_equal_numbers(one: Value, other: Value) -> bool:
-    """Recognize equal lists of numbers, which may be too long to compare part by part."""
+    """Return whether both are equal lists of numbers; a shortcut for long lists."""
     if not type(one) is type(other) is list:
         return False
     return {*map(type, one), *map(type, other)} in ({int}, {float}) and one == other

@@ -34,7 +34,7 @@ class LostForks:
         )
 
     def explain(self, outcomes: Iterable[object]) -> None:
-        """Add the note to such errors among the results of a map."""
+        """Add a note to each error in `outcomes` that forks might have avoided."""
         for each in outcomes if self._note else ():
             if not isinstance(each, ParallelzError):
                 continue

@@ -188,7 +188,7 @@ def default_options_text() -> str:
 
 
 def default_cluster_options() -> dict[str, Any]:
-    """Return the options in `default_options_text`, or raise ValueError."""
+    """Return the cluster options in ``PARALLELZ_MAP_OPTIONS``; raise ValueError if bad."""
     if not (text := default_options_text()):
         return {}
     try:

@@ -282,7 +282,7 @@ def map(
 
 
 def _check_count(check: object, call: MapCall) -> int:
-    """Return how many items to compute again."""
+    """Validate the argument ``check=``, and return how many items to compute again."""
     if check is None or check is False:
         return 0
     count = CHECKED_COUNT if check is True else integer_of(check)
@@ -294,7 +294,10 @@ def _check_count(check: object, call: MapCall) -> int:
 
 
 def _run(destination: Destination, results: MapResults) -> None:
-    """Choose one of the two back ends, and import only that one."""
+    """Run a map on bare forks if possible, and otherwise on a cluster.
+
+    Only the back end that is used gets imported.
+    """
     reason = why_not_bare(destination)
     if not reason and (library := destination.threaded_library):
         reason = f"{library} runs threads"

@@ -24,7 +24,10 @@ class StartNotice:
         self._is_given = False
 
     def note_map(self, total_s: float, work_s: float) -> None:
-        """Note the times of a map that had its own workers."""
+        """Record the times of a map; suggest `using` if many maps mostly start workers.
+
+        `total_s` includes starting and stopping the map's own workers, and `work_s` does not.
+        """
         if self._is_given or total_s <= 2 * work_s or is_on_engine():
             return
         self._count += 1

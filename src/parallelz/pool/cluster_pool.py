@@ -115,7 +115,7 @@ class Pool(ViewPool):
 
 
 def _prepare_workers(cluster: Cluster, context: object, initializer: object) -> Heritage | None:
-    """Choose how the workers start; return what they inherit if they are forks."""
+    """Choose how a pool's workers start; return what they inherit, or None if not forks."""
     if may_fork(cluster, context):
         return Forks(cluster, [initializer]).heritage
     share_streams(cluster)

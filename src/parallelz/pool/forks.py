@@ -213,7 +213,7 @@ class Forks:
 
 @cache
 def _import_for_forks() -> None:
-    """Import what each controller and supervisor would, for a program with several maps."""
+    """Import the controller's and engine's modules once, so that later forks inherit them."""
     for name in _OF_FORKS:
         importlib.import_module(name)
 

@@ -54,7 +54,7 @@ class Collector:
         self._has_skipped_breakpoint = False
 
     def read(self, child: Child) -> None:
-        """Take the new records of a worker."""
+        """Read the results and messages that a worker has written since the last call."""
         read_only: list[int] = []
         for records in child.reader.read(has_ended=child.exit is not None):
             if records.kind == MESSAGE:
@@ -166,7 +166,7 @@ class Collector:
         self._is_stored[:] = are_stored.to_bytes(self._count)
 
     def missing(self) -> list[int]:
-        """Return the tasks that lack an outcome after `take_numbers`."""
+        """Return the tasks without a result or failure. Call `take_numbers` first."""
         if UNFINISHED not in self._is_stored:
             return []
         return [task for task, is_stored in enumerate(self._is_stored) if not is_stored]

@@ -46,7 +46,7 @@ class Dealer:
         return self._next.add(0) < self._count or any(map(_has_tasks, self._blocks))
 
     def begin_again(self, count: int) -> None:
-        """Start again with ``range(count)``. Call this only while no worker is running."""
+        """Start again with the task numbers ``range(count)``. No worker may be running."""
         self._count = count
         self._next.set(0)
         for block in self._blocks:

@@ -41,7 +41,7 @@ class Display:
 
     @contextmanager
     def shown(self, children: Collection[Child]) -> Iterator[None]:
-        """Show the bar during a block, and at its end the output that is left."""
+        """Show the progress bar during a ``with`` block, and the remaining output after it."""
         with ExitStack() as stack:
             call = self._job.call
             if call.progress:
@@ -60,7 +60,7 @@ class Display:
             self._last_texts += stream.read(child.task, is_last=True)
 
     def update(self, children: Collection[Child]) -> None:
-        """Show what is new."""
+        """Show new output and redraw the bar, unless a debugger has the terminal."""
         is_debugged = any(child.row[IS_DEBUGGED] for child in children)
         if self._is_debugged and not is_debugged:
             last_closed_s[0] = time.monotonic()

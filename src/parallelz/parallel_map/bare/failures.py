@@ -43,7 +43,7 @@ class Failure(NamedTuple):
 
 
 def rebuilt(job: Job, child: Child, failed: FailedItem) -> Exception:
-    """Return the exception that a worker has described."""
+    """Recreate the exception that the worker `child` has reported as `failed`."""
     where = {"method": name_of(job.call.f), "host": socket.gethostname(), "pid": child.pid}
     return failed.rebuild(EngineId(child.number), **where)
 

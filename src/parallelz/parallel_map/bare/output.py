@@ -151,7 +151,7 @@ class OutputRelay:
             self._lines.show(unfinished)
 
     def finish(self) -> None:
-        """Erase the unfinished lines, and say how much was left out."""
+        """Erase the tasks' unfinished lines, and say how much output was left out."""
         self.show((), ())
         if self._has_output:
             self._echo.finish()

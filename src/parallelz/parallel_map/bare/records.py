@@ -74,7 +74,7 @@ class RecordWriter:
         self._unannounced_bytes = 0
 
     def write_item(self, task: int, item: bytes) -> None:
-        """Append a small result."""
+        """Append the pickle of a task's small result, to the staging area if it fits."""
         record = _HEADER.pack(ITEM, task, len(item)) + item
         start = self._staged_length[0]
         if start + len(record) > _STAGED_BYTES_MAX:
@@ -85,7 +85,7 @@ class RecordWriter:
             self._staged_length[0] = start + len(record)
 
     def flush(self) -> None:
-        """Move the small results to the file, where the program can read them."""
+        """Move the staged small results to the file, where the program can read them."""
         if length := self._staged_length[0]:
             self._append([self._staged[:length]], length)
             self._staged_length[0] = 0
@@ -96,13 +96,16 @@ class RecordWriter:
         self._write(HEAD, 0, [head])
 
     def write_frames(self, task: int, data: bytes, frames: Sequence[Sequence[Frame]]) -> None:
-        """Append the payload of a result. Each frame is given as its parts."""
+        """Append a task's large result: its pickle `data`, and its buffers `frames`.
+
+        Each buffer is given as a list of pieces, which are written one after another.
+        """
         lengths = [sum(memoryview(part).nbytes for part in parts) for parts in frames]
         table = struct.pack(f"={len(frames) + 2}Q", len(frames) + 1, len(data), *lengths)
         self._write(FRAMES, task, [table, data, *(part for parts in frames for part in parts)])
 
     def tell(self, *message: object, task: int = 0) -> None:
-        """Append a message, and wake the program."""
+        """Send the program a message: a topic such as "warning", and then its details."""
         self._write(MESSAGE, task, [pickle.dumps(message, 5)])
         self.wake_program()
 

@@ -266,7 +266,7 @@ def _calls_of(rows: Iterable[Row]) -> list[Call]:
 
 
 def _carries_data(function: object) -> bool:
-    """Return whether a task could change a copy of a callable, in which arrays are writable."""
+    """Return whether a callable holds data that a task could change, such as an array."""
     return may_change(function) or any(
         type(k) is array_type() for k in data_carried_by(function)
     )

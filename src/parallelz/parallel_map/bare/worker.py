@@ -318,12 +318,12 @@ class Worker:
         return f"{os.getpid()}-{int(self._row[TASK])}"
 
     def after_each_task(self, function: Callable[[], object]) -> None:
-        """See `Lender`."""
+        """Register a function to call after each task, unless it is registered already."""
         if function not in self._after_task:
             self._after_task.append(function)
 
     def run_meanwhile(self, timeout_s: float) -> bool:
-        """See `Lender`. Nobody can submit a task to this worker."""
+        """Return False, because this worker has no other task to run while one waits."""
         return False
 
     def stop(self, reason: str) -> None:
@@ -335,7 +335,7 @@ class Worker:
         stop_at(frame, self._job.terminal, self._job.stack_file, self._row, self._writer)
 
     def _start_cluster(self) -> Path:
-        """Start a cluster for ``Client()`` in a library's code; return its client's file."""
+        """Start a cluster for a task that calls ``Client()``; return its connection file."""
         from parallelz.pool.own_cluster import OwnCluster
         from parallelz.settings import connection_file
 
@@ -389,7 +389,10 @@ class _Caller:
         return self._chunks.call(function, arguments, return_exceptions=returns_errors)
 
     def _new_function(self) -> Callable[..., object]:
-        """Return the function for the next task. With a seed, it also takes an index."""
+        """Return the next task's function, as a fresh copy if tasks could change its data.
+
+        If the map has a seed, the function takes the item's index as an extra last argument.
+        """
         job, defined = self._job, self._defined
         function = job.call.f if defined is None else defined.resolve()
         if job.streams is not None:

@@ -67,7 +67,7 @@ Otherwise a map in another thread could mistake these new files for the user's.
 
 
 def _renew_lock() -> None:
-    """Give a fork a free lock. It may map, too, and has inherited a lock that is held."""
+    """Replace `_setting_up` in a new fork, which inherits it locked and may map, too."""
     global _setting_up
     _setting_up = threading.Lock()
 
@@ -299,7 +299,10 @@ class _Run:
             raise error
 
     def _take_end(self, child: Child) -> None:
-        """Deal with a worker that has ended, after its last records were read."""
+        """Clean up after a worker has exited, and its last results have been read.
+
+        If it died in a task, that task fails, and a new worker may be forked.
+        """
         assert child.exit is not None
         needs_successor = False
         if child.task != NO_TASK and not self._collector.has_outcome(child.task):
@@ -381,7 +384,7 @@ class _Run:
         return self._collector.finished(states)
 
     def _cancel(self) -> None:
-        """Interrupt the running tasks, so that they can clean up, and end their programs."""
+        """End the workers and their subprocesses, after letting running tasks clean up."""
         pids = [child.pid for child in self._children]
         # First, because `subprocess.run` kills only its own child at an interrupt.
         programs = programs_of(pids, self._owner, self._since_s)

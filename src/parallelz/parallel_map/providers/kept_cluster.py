@@ -185,7 +185,10 @@ def _origin_of(options: Mapping[str, Any]) -> object:
 
 
 def _replace_engines(client: Client) -> bool:
-    """End all engines, whose tasks have ended or are cancelled; return whether that worked."""
+    """Restart all engines after a map, and return whether that worked.
+
+    The map's tasks must have finished or been cancelled.
+    """
     try:
         client.shutdown(restart=True, block=True)
         client.connection.spin()
