@@ -27,7 +27,7 @@ def config_of(cluster: Cluster) -> ClusterConfig | None:
 
 
 def runs_this_python_in_jobs(cluster: Cluster) -> bool:
-    """Return whether the engines wait in a queue, and then have this program's packages."""
+    """Return whether the engines run in batch jobs with this program's Python and packages."""
     config = config_of(cluster)
     if config is None or not engine_launcher(config.cluster.engines).runs_in_jobs:
         return False

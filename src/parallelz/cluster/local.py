@@ -165,7 +165,7 @@ class LocalControl:
     shown_engine_sets = engine_sets
 
     def is_running(self) -> bool:
-        """Return whether it has started, and its controller runs or will be replaced."""
+        """Return whether the cluster has started, and its controller runs or will restart."""
         controller = self.shown_controller()
         return controller is not None and controller.state != "after"
 
@@ -384,7 +384,11 @@ class LocalControl:
         return kinds | {engine_launcher(self.config.cluster.engines)} == {LocalEngines}
 
     def _expects_other_environment(self) -> bool | None:
-        """Return None if engines may come, or were started, from another program."""
+        """Return whether engines have their own option `python`, `setup` or `image`.
+
+        If so, their packages may differ from those of this program. Return None if that is
+        unknown, because another program has started engines or may start them.
+        """
         sets = self.engine_sets().values()
         chosen: list[Mapping[str, Any]] = [
             each.launcher_options for each in sets if each.n and each.state != "after"
@@ -481,7 +485,7 @@ class LocalControl:
         )
 
     def _arrange_successor(self) -> None:
-        """Let a watcher start the engines when this process has exited."""
+        """Arrange for a background process to start engines after this program has exited."""
         if self._arguments is None or not IS_POSIX:
             return
         from parallelz.cluster import (

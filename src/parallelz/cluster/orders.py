@@ -64,7 +64,7 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """The answer to a request."""
+    """The watcher's answer to a `Request`: the cluster's state, warnings, and any result."""
 
     state: State
     warnings: list[str]

@@ -111,7 +111,7 @@ class RemoteControl:
         return self.shown_controller()
 
     def shown_controller(self) -> LaunchedController | None:
-        """Return the latest snapshot, without using the network."""
+        """Return the controller's launcher as last reported, without using the network."""
         return cast("LaunchedController | None", self._state.controller)
 
     def engine_sets(self) -> dict[str, EngineSet]:
@@ -120,7 +120,7 @@ class RemoteControl:
         return self.shown_engine_sets()
 
     def shown_engine_sets(self) -> dict[str, EngineSet]:
-        """Return the latest snapshots, without using the network."""
+        """Return the engines' launchers as last reported, without using the network."""
         return cast("dict[str, EngineSet]", dict(self._state.engine_sets))
 
     def may_get_engines(self, present_count: int) -> bool:

@@ -238,7 +238,11 @@ class Autoscaler:
             self._why_given_up = why and f"{why}. The last one was refused: {refusal}"
 
     def _count_failure(self, cause: str) -> None:
-        """Count a failure of engines outside jobs, which has left the cluster without any."""
+        """Count a failure of engines that are not batch jobs; give up after several in a row.
+
+        Call this only if the failure has left the cluster without engines. `cause` goes into
+        the error that the waiting tasks get.
+        """
         self._attempts.note_refusal()
         if self._attempts.wasted_count >= FAILED_SETS_MAX:
             self._why_given_up = (

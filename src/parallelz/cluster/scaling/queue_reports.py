@@ -33,9 +33,10 @@ class QueueReporter:
         return now_s >= self._queued_s + launcher.QUEUE_NOTICE_S
 
     def report(self, overview: Overview, client: Client, trouble: str = "") -> None:
-        """Send the reason while tasks have no engine, and withdraw it afterwards.
+        """Tell the controller why tasks wait without any engine, so that clients can say so.
 
-        `trouble` is the reason if no job is queued.
+        The reason comes from the batch system if jobs are queued, and is `trouble` otherwise.
+        When it no longer applies, it is withdrawn.
         """
         before, is_needed = self._why, overview.ready_count and not overview.engines
         if not (self.is_due() and is_needed):
