@@ -244,7 +244,7 @@ class EngineSets:
         return "\n".join(filter(None, waiting))
 
     def why_silent(self) -> str:
-        """Return why engines that run may not join, or ""."""
+        """Return why engines that have started might be failing to join, or ""."""
         silent = [engines.why_silent() for engines in self.by_id().values()]
         return "\n".join(filter(None, silent))
 

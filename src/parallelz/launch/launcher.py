@@ -124,11 +124,11 @@ class Launcher(ABC):
         self._ended: Future[None] = Future()
 
     def _configure(self) -> None:  # noqa: B027 - it is optional
-        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
+        """Finish the constructor in a subclass; raise ClusterError for invalid options."""
 
     @classmethod
     def section(cls) -> str:
-        """Return the name of its section in configuration files, such as ``Slurm``."""
+        """Return this launcher's section in configuration files, such as ``Slurm``."""
         return cls.__name__.removesuffix("Engines")
 
     @classmethod
@@ -155,7 +155,11 @@ class Launcher(ABC):
 
     @property
     def state(self) -> LaunchState:
-        """Whether it has not started, is queued or running, or has ended."""
+        """The state of the launched processes: "before", "running" or "after".
+
+        They are "before" until they are started, and "after" once they have ended. A job that
+        waits in a queue counts as running.
+        """
         if not self._has_started():
             return "before"
         return "after" if self._ended.done() else "running"
@@ -179,7 +183,10 @@ class Launcher(ABC):
         """
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait for its end; return whether it has ended or was never started."""
+        """Wait until the launched processes have ended; return False after a timeout.
+
+        Return True at once if they were never started.
+        """
         if self._has_started():
             with contextlib.suppress(TimeoutError):
                 self._ended.result(timeout_s)
@@ -194,7 +201,7 @@ class Launcher(ABC):
 
     @abstractmethod
     def signal(self, signum: int) -> None:
-        """Send a signal to it, or to each engine of a set. After its end, do nothing."""
+        """Send a signal to the controller or to each engine, unless they have ended."""
 
     @abstractmethod
     def terminate(self) -> None:
@@ -215,7 +222,7 @@ class Launcher(ABC):
 
     @property
     def is_pending(self) -> bool:
-        """Whether it has jobs, and all of them are queued or held."""
+        """Whether this launcher has unfinished batch jobs, and all are queued or held."""
         return False
 
     def mention_queue(self, waited_s: float, advice: str = "") -> None:
@@ -230,7 +237,7 @@ class Launcher(ABC):
         return ""
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to control it."""
+        """Return the entry for the cluster file, with which other processes take control."""
         facts = LaunchedFacts(self.name, self.pid, self._started, str(self.log))
         return msgspec.structs.replace(facts, launcher_options=dict(self.launcher_options))
 
@@ -245,7 +252,7 @@ class Launcher(ABC):
         return self.pid != 0
 
     def _note_end(self) -> None:
-        """Wake all waiters and call all callbacks, unless that has happened."""
+        """Mark the launcher as ended, which wakes `wait` and calls the `on_stop` callbacks."""
         with contextlib.suppress(InvalidStateError):
             self._ended.set_result(None)
 
@@ -315,7 +322,7 @@ class LaunchedController(Launcher):
         """
 
     def leave(self) -> None:
-        """Leave it running, but stop restarting it, because this process is about to exit."""
+        """Leave the controller running, but stop restarting it, because this process exits."""
 
 
 class EngineSet(Launcher):
@@ -358,7 +365,7 @@ class EngineSet(Launcher):
         return engines
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to control them."""
+        """Return the cluster file's entry, with which other processes control the engines."""
         return msgspec.structs.replace(super().to_facts(), n=self.n, options=self.options)
 
     def adopt(self) -> None:
@@ -381,7 +388,10 @@ class EngineSet(Launcher):
         return ""
 
     def why_silent(self) -> str:
-        """Return why engines that run may not join, or "". This may take some seconds."""
+        """Return why engines that have started might be failing to join, or "".
+
+        This may take some seconds.
+        """
         return ""
 
 

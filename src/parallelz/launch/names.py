@@ -48,7 +48,7 @@ def to_engine_launcher(name: str) -> str:
 
 
 def to_controller_launcher(name: str) -> str:
-    """The same as `to_engine_launcher`, for controllers."""
+    """Return the short name of a controller's launcher; raise ClusterError if it is unknown."""
     if launcher_name(name) in ENGINE_LAUNCHERS.keys() - CONTROLLER_LAUNCHERS.keys():
         raise ClusterError(
             f"{name!r} starts engines only, because a controller is one process; leave this out"

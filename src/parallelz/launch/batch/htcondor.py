@@ -60,7 +60,7 @@ class HTCondor(BatchSystem):
     cancelled = ("via condor_rm",)
 
     def directives(self, request: Request) -> list[str]:
-        """Return the lines of a description that request resources."""
+        """Return the directives that request a job's resources, such as cores and memory."""
         if request.queue:
             raise ClusterError("htcondor has no queues: leave out the option queue")
         if not request.log.isprintable():
@@ -109,7 +109,7 @@ class HTCondor(BatchSystem):
         return {str(facts.cluster_id): _job(facts) for facts in _listed(output)}
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of `show_end`, or None if unknown."""
+        """Parse how a job ended from the output of ``condor_history``; None if unknown."""
         for facts in _listed(output):
             if facts.job_status == _REMOVED:  # in the queue it would still be on its way out
                 return Job("ended", facts.remove_reason or "removed", -signal.SIGTERM)

@@ -41,7 +41,7 @@ class LSF(BatchSystem):
         )
 
     def directives(self, request: Request) -> list[str]:
-        """Return the lines of a script that request resources."""
+        """Return the directives that request a job's resources, such as cores and memory."""
         lines = [
             f"-J {request.name}",
             f"-oo {self.quoted(request.log)}",

@@ -43,7 +43,7 @@ class PBS(BatchSystem):
     gone = ("Unknown Job", "has finished")
 
     def directives(self, request: Request) -> list[str]:
-        """Return the lines of a script that request resources."""
+        """Return the directives that request a job's resources, such as cores and memory."""
         chunk = request.options(cores="ncpus={}", memory_mb="mem={}mb", gpus="ngpus={}")
         log = self.quoted(request.log)
         lines = [f"-N {request.name[:15]}", "-V", "-j oe", f"-o {log}", "-r n"]

@@ -85,7 +85,10 @@ class BatchQueue:
 
     @property
     def is_open(self) -> bool:
-        """Whether so many queries have failed that nothing is submitted."""
+        """Whether so many queries have failed that no job is submitted until one succeeds.
+
+        The name comes from a circuit breaker, which lets nothing through while it is open.
+        """
         return self._failure_count >= FAILURES_MAX
 
     def run(

@@ -46,7 +46,7 @@ class SGE(BatchSystem):
     show_why = "qstat -j {id}"
 
     def directives(self, request: Request) -> list[str]:
-        """Return the lines of a script that request resources."""
+        """Return the directives that request a job's resources, such as cores and memory."""
         # The colon ends the name of a host that there may be: paths may have colons too.
         log = self.quoted(f":{request.log}")
         lines = [f"-N {request.name}", "-V", "-S /bin/sh", "-j y", f"-o {log}", "-r n"]

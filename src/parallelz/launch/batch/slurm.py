@@ -85,7 +85,7 @@ class Slurm(BatchSystem):
     ignored_variables = ("SQUEUE_*", "SCANCEL_*", "SACCT_*", "SCONTROL_*", "SLURM_CLUSTERS")
 
     def directives(self, request: Request) -> list[str]:
-        """Return the lines of a script that request resources."""
+        """Return the directives that request a job's resources, such as cores and memory."""
         lines = [
             f"--job-name={request.name}",
             f"--output={self.quoted(request.log.replace('%', '%%'))}",
@@ -137,7 +137,7 @@ class Slurm(BatchSystem):
         return names
 
     def by_server(self, job_ids: Sequence[str]) -> list[list[str]]:
-        """Divide jobs by their clusters."""
+        """Group job ids by their Slurm cluster, because a command addresses only one."""
         groups: dict[str, list[str]] = {}
         for job_id in job_ids:
             groups.setdefault(job_id.partition(";")[2], []).append(job_id)
@@ -199,7 +199,7 @@ class Slurm(BatchSystem):
         return [self.describe_command(job_id), accounting]
 
     def end(self, output: str) -> Job | None:
-        """Return the state of a job from the output of that command, or None if unknown."""
+        """Parse a job's state from the output of ``scontrol`` or ``sacct``, or return None."""
         is_current = "JobState=" in output
         if is_current:
             facts = dict(re.findall(r"(\w+)=(\S*)", output))

@@ -117,11 +117,14 @@ class JobSystem(ABC):
         return [*self.cancel, *job_ids]
 
     def overriding_variables(self, script: str) -> set[str]:
-        """Return the variables that would override a script at its submission."""
+        """Return the environment variables that would override a job script's directives."""
         return set()
 
     def walltime_warning(self, given: str | int) -> str:
-        """Return a warning if users of this system may mean another walltime, or ""."""
+        """Return a warning if the walltime `given` is ambiguous on this system, or else "".
+
+        For example, ``12:00`` means 12 minutes to parallelz, but 12 hours to users of LSF.
+        """
         return ""
 
     def advice(self, refusal: str) -> str:
@@ -167,7 +170,7 @@ class JobSystem(ABC):
         return [_for_job(self.show_why, job_id)] if self.show_why else []
 
     def why(self, output: str) -> str:
-        """Return the reason from the output of such a command, or "" if it has none."""
+        """Return why a job waits, from the output of one of the `why_commands`, or ""."""
         return output.strip()
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:

@@ -269,7 +269,10 @@ class LocalEngines(EngineSet, LocalProcess):
         self._spawn(self._command(str(log_dir)))
 
     def keep_alive(self, changing_facts: ChangingFacts) -> None:
-        """From now on, replace the process if it is killed, and record the replacement."""
+        """From now on, restart the engines' supervisor if it is killed and `restart` is on.
+
+        `changing_facts` locks the cluster file, in which the new process is recorded.
+        """
         if self.options.restart:
             self._changing_facts = changing_facts
 

@@ -61,7 +61,10 @@ class SSHController(LocalController):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> SSHControllerOptions:
-        """Do as `Launcher.check`, as far as possible from here; the host is required."""
+        """Return the parsed options; raise ClusterError if they are invalid or lack a host.
+
+        This does not log in, so it cannot check anything on that host.
+        """
         options = to_options(SSHControllerOptions, launcher_options, "ssh of a controller")
         if not options.host:
             raise ClusterError(

@@ -212,7 +212,7 @@ class EnginesKeeper:
         logger.warning("= %s; logging in again in %g s", story, pause_s)
 
     def _move_to_spares(self, count: int) -> None:
-        """Plan logins for `count` engines to hosts that have none, if there are any."""
+        """Schedule logins to unused hosts, to replace `count` engines of a failed host."""
         while count > 0 and self._spares:
             spare = self._spares.pop(0)
             self._retries[spare._replace(n=min(spare.n, count))] = time.monotonic()
