@@ -33,7 +33,7 @@ class Order(msgspec.Struct):
 
 
 class Opened(msgspec.Struct):
-    """The reply of that process."""
+    """The first message from a dashboard's process: its address, or why it could not start."""
 
     url: str
     port: int
@@ -124,7 +124,7 @@ class ClientDashboard:
 def open_dashboard(
     connection: Connection, port: int | None, *, opens_browser: bool
 ) -> Dashboard:
-    """Start a dashboard; see `Client.dashboard`."""
+    """Start the process of a dashboard for a client's cluster, and return its handle."""
     path, info = Path(connection.origin), connection.info
     order, directory = Order(info, port=port, opens_browser=opens_browser), path.parent.parent
     with contextlib.suppress(OSError, ConnectionFileError):  # its files are not here

@@ -17,7 +17,11 @@ __tracebackhide__ = is_parallelz_error
 
 
 def debug(connection: Connection, task: Jobs, engine: SupportsIndex | None) -> None:
-    """Open a debugger; see `Client.debug`."""
+    """Open a debugger for a task that has failed or has stopped at a breakpoint.
+
+    Give a `task`, an `engine`, or neither. With neither, choose a stopped task, or else the
+    call that failed last. This implements `Client.debug`.
+    """
     if engine is not None:
         if task is not None:
             raise TypeError("give a task or an engine, not both")

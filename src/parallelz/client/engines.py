@@ -100,7 +100,10 @@ def _engine_id(connection: Connection, target: object, ids: list[int]) -> int:
 
 
 def _present_text(connection: Connection) -> str:
-    """Return which ids there are. Restarted MPI ranks have new ones, so give their ranks."""
+    """Return a sentence that lists the ids of the present engines, for an error message.
+
+    MPI engines are listed with their ranks, because they get new ids when they restart.
+    """
     names = [
         f"{engine_id} (rank {each.peer.mpi_rank})" if each.peer.mpi_program else f"{engine_id}"
         for engine_id, each in connection.ledger.engines.items()
@@ -127,7 +130,7 @@ def _no_engines(connection: Connection) -> NoEnginesRegistered:
 
 
 def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
-    """The same as `resolve`, but always return a list."""
+    """Convert targets, such as an id, a slice or "all", to a list of present engines' ids."""
     resolved = resolve(connection, targets)
     chosen = [resolved] if isinstance(resolved, int) else resolved
     return [EngineId(engine_id) for engine_id in chosen]
@@ -143,7 +146,7 @@ def listed(connection: Connection, targets: int | str | Sequence[int] | None) ->
 def check_present(
     connection: Connection, targets: int | str | Sequence[int] | None
 ) -> list[EngineId]:
-    """Return the `listed` engines for a call, and check that all of them are present.
+    """Return the ids of the engines that `targets` names, and check that all are present.
 
     Raises
     ------
@@ -168,7 +171,10 @@ def check_present(
 def present_or_past(
     connection: Connection, targets: SomeTargets
 ) -> list[tuple[EngineId, SessionId]]:
-    """The same as `resolve`, but ids may belong to engines that have left."""
+    """Return the id and the session of each engine that `targets` names.
+
+    Unlike in `resolve`, an id may belong to an engine that has left.
+    """
     ledger = connection.ledger
     known = {**ledger.past_engines, **ledger.engines}
     chosen: list[EngineId] = []
@@ -185,7 +191,11 @@ def present_or_past(
 def wait_until_there(
     connection: Connection, n: int, timeout_s: float | None, *, interactive: bool | None
 ) -> None:
-    """Wait until there are `n` engines; for the errors, see `Client.wait_for_engines`."""
+    """Wait until there are `n` engines; raise TimeoutError after `timeout_s`.
+
+    `interactive` says whether to show a progress bar. If it is None, a notebook shows one after
+    a moment.
+    """
     if interactive is None:
         moment_s = BAR_DELAY_S if timeout_s is None else min(timeout_s, BAR_DELAY_S)
         interactive = is_notebook() and not _has_count(connection, n, moment_s)
@@ -255,7 +265,11 @@ def order(
 def shutdown(
     connection: Connection, targets: Targets, *, restart: bool, hub: bool, waits: bool
 ) -> None:
-    """End engines, even if they are running tasks; `waits` is `block` of `Client.shutdown`."""
+    """Shut engines down, even if they are running tasks.
+
+    With `restart`, new engines replace them. With `hub`, the whole cluster stops, and the
+    client closes. `waits` is the argument `block` of `Client.shutdown`.
+    """
     if hub or (isinstance(targets, str) and not present_ids(connection)):
         engine_ids = [EngineId(engine_id) for engine_id in present_ids(connection)]
     else:
@@ -285,7 +299,10 @@ def shutdown(
 def queue_status(
     connection: Connection, targets: Targets, *, verbose: bool
 ) -> dict[object, object]:
-    """Return the queues of engines; see `Client.queue_status`."""
+    """Return the counts of each engine's queued and completed tasks; with `verbose`, their ids.
+
+    This implements `Client.queue_status`, which describes the dictionary.
+    """
     engine_ids = resolve_to_list(connection, targets) if present_ids(connection) else []
     status = connection.answer_to(lambda n: AskQueues(n, engine_ids, verbose), QueueStatus)
     queues: dict[int, dict[Any, Any]] = {
@@ -317,7 +334,10 @@ def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, Any]]
 
 
 def checked_positions(key: SupportsIndex | slice | Sequence[SupportsIndex]) -> Targets:
-    """Return the key of ``client[key]``, or raise TypeError."""
+    """Check that the key of ``client[key]`` can select engines, and return it.
+
+    Raise TypeError unless it is an integer, a slice, a list, a tuple or a range.
+    """
     is_index = hasattr(key, "__index__") or isinstance(key, slice | list | tuple | range)
     if not is_index or isinstance(key, bool):
         raise TypeError(f"key by int/slice/list/tuple/range only, not {type(key)}")

@@ -20,7 +20,10 @@ from parallelz.system.output import streams
 
 
 def give_hints() -> None:
-    """Install the hooks until the last client is closed, or until they have shown an error."""
+    """Install hooks that shorten the tracebacks of uncaught errors, and add hints to them.
+
+    The hooks stay until the last client is closed, or until they have shown an error.
+    """
     exit_handler.after_last_client.add(_remove_hooks)
     if getattr(sys.excepthook, "func", None) is not _hint_first:
         sys.excepthook = partial(_hint_first, sys.excepthook)
@@ -57,7 +60,11 @@ def _leave_shell() -> None:
 def _hint_first(
     then: Callable[..., object], kind: type, error: BaseException, trace: object
 ) -> None:
-    """Add the hint. Show an error of ours, unless the program has a hook of its own."""
+    """Act as `sys.excepthook`: add a hint to an error about a read-only array, then show it.
+
+    `then` is the previous hook. It shows the error, unless it is the default hook and the error
+    comes from parallelz. Such an error gets a shorter traceback.
+    """
     from parallelz.client.results.error_text import error_text
 
     add_read_only_hint(error)

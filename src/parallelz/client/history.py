@@ -57,7 +57,10 @@ ResultIds = Jobs | DetachedResult
 def db_query(
     connection: Connection, query: Mapping[str, object], keys: str | Sequence[str] | None
 ) -> list[Record]:
-    """Return records of tasks; see `Client.db_query`."""
+    """Return the history's records of the tasks that match a query.
+
+    `keys` selects the fields of each record. See `Client.db_query`.
+    """
     query = plain_query(query)
     wanted = [keys] if isinstance(keys, str) else keys
     if wanted is not None:
@@ -175,7 +178,10 @@ def purge(connection: Connection, jobs: Jobs, targets: Targets) -> None:
 
 
 def purge_held(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
-    """Delete finished tasks from this client; see `Client.purge_local_results`."""
+    """Make this client forget the results of finished tasks; the history keeps them.
+
+    `jobs` and `targets` select tasks and engines, as in `Client.purge_local_results`.
+    """
     _check_purge(jobs, targets)
     ledger = connection.ledger
     chosen = None if jobs is None or _is_all(jobs) else set(ids_to_end(connection, jobs))

@@ -53,9 +53,10 @@ def add_initializer(
     pool: Initializers | None = None,
     targets: int | str | Sequence[int] | None = None,
 ) -> None:
-    """Call a function on all present and later engines; see `Client.add_initializer`.
+    """Run an initializer on the present engines, and on later ones before their first task.
 
-    With `pool`, it is added to those steps, and only if it succeeds on all `targets`.
+    `call` has the function's arguments. If `pool` is given, the initializer belongs to that
+    pool instead of the whole client, and is kept only if it succeeds on all `targets`.
     """
     given: list[Any] = given_to(function, call[1])
     kinds: list[Any] = [*map(type, given)]
@@ -101,7 +102,10 @@ def add_initializer(
 
 
 def for_pool(connection: Connection, pool: Initializers, function: Function) -> Fixed:
-    """Return a function as it is now, with the steps of its client and then those of a pool."""
+    """Pickle a function together with the initializers that engines must run before it.
+
+    The client's initializers come first, and then those in `pool`.
+    """
     definitions = connection.definitions
     if not isinstance(function, Fixed):
         function = Fixed(
@@ -119,13 +123,16 @@ def _own_variables() -> list[tuple[str, dict[str, object]]]:
 
 
 def _is_inherited(connection: Connection, function: object) -> bool:
-    """Return whether this is the initializer of a pool, which its forked workers have."""
+    """Return whether `function` is a pool's initializer that its forked workers inherited."""
     heritage = connection.definitions.heritage
     return type(function) is partial and heritage is not None and heritage.has(function)
 
 
 def _inherited_state(connection: Connection, origin: Origin, otherwise: Digest) -> Digest:
-    """Return the state of an initializer, if it and its globals are as they were forked."""
+    """Return a digest of an initializer that forked workers inherited, with its arguments.
+
+    Return `otherwise` if the function or a global that it reads has changed since the fork.
+    """
     variables = globals_read_by(origin.function).items()
     with comparing(connection.definitions.comparison()):
         if not reference(origin.function) or not all(has_variable("", *k) for k in variables):
@@ -136,7 +143,7 @@ def _inherited_state(connection: Connection, origin: Origin, otherwise: Digest) 
 
 
 def state_of_step(definition: Definition, call: Payload) -> Digest:
-    """Return a digest that changes with the function of a step or its arguments."""
+    """Return a digest of an initializer's pickled function and pickled arguments."""
     return digest_of([definition.digest, call.data, *map(view_of, call.buffers)])
 
 
@@ -151,10 +158,11 @@ def add_step(
     skipped: Collection[int] = (),
     steps: Initializers | None = None,
 ) -> tuple[int, Submission | None]:
-    """Make a call on these engines now, and on others before their first task.
+    """Run a set-up call on these engines now, and on others before their first task.
 
-    Return the number of the step and its tasks, which are None if there are no engines. See
-    `Initializers.add` for `names` and `skipped`. `steps` defaults to those of the client.
+    Such a call, an initializer or a persistent `push`, is called a step. Return its number in
+    `steps`, which defaults to the client's list, and the tasks that run it now, or None if
+    `engine_ids` is empty. `Initializers.add` describes `names` and `skipped`.
     """
     connection.check_open()
     heritage = connection.definitions.heritage
@@ -200,9 +208,11 @@ def add_step(
 def _trial_task(
     connection: Connection, *, is_first: bool
 ) -> tuple[Definition, tuple[object, ...]]:
-    """Return the function and the arguments of the tasks that carry a new step to engines.
+    """Return a function and arguments for the tasks that make engines run a new initializer.
 
-    A new setup takes the place of those that have ended, so that they do not pile up.
+    Usually the function does nothing. If the initializer `is_first`, the function makes engines
+    drop what the initializers of closed clients and pools have left, so that it does not pile
+    up.
     """
     if not is_first:
         return named_definition("types", "NoneType"), ()
@@ -241,7 +251,7 @@ class PoolView(Protocol):
 
     @property
     def targets(self) -> int | str | Sequence[int] | None:
-        """Its engines."""
+        """The engines that the view uses."""
 
 
 V = TypeVar("V", bound=PoolView)
@@ -250,7 +260,10 @@ V = TypeVar("V", bound=PoolView)
 def with_initializer(
     view: V, initializer: Callable[..., object] | None, initargs: Iterable[object]
 ) -> tuple[V, Callable[[], None]]:
-    """Return a view whose tasks alone see what an initializer sets, and its release."""
+    """Run an initializer, and return a copy of the view whose tasks alone see its effects.
+
+    Also return a function that the caller must call to release the initializer afterwards.
+    """
     if initializer is None:
         return view, lambda: None
     view, connection = copy.copy(view), view._connection

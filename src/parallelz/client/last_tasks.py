@@ -100,7 +100,10 @@ def warn_of_unfinished(connections: Sequence[Connection]) -> None:
 
 
 def wait_for_copies(connections: Sequence[Connection]) -> None:
-    """Copy the results that the program holds from their hosts, unless it is exiting."""
+    """Wait until results that are still on the engines' hosts have been copied here.
+
+    Do nothing if the program is exiting, because it can no longer use them.
+    """
     if threading.main_thread().is_alive():
         for connection in connections:
             if not connection.is_closed:
@@ -108,7 +111,7 @@ def wait_for_copies(connections: Sequence[Connection]) -> None:
 
 
 def wait_for_history(connections: Sequence[Connection]) -> None:
-    """Wait until the recorder has caught up; warn if it does not.
+    """Wait until all finished tasks are written to the history; warn if that takes too long.
 
     A controller that is being stopped waits for its recorder only briefly, which is not enough
     on a busy host or a slow file system.
@@ -142,6 +145,6 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
 
 
 def _cause(connections: Sequence[Connection]) -> str:
-    """Return why unfinished tasks cannot run, to follow a sentence, or ""."""
+    """Return why unfinished tasks cannot run, as text to append to a sentence, or ""."""
     cause = next((each.why_stuck for each in connections if each.why_stuck), "")
     return f". None of its engines can run what is left: {cause}" if cause else ""

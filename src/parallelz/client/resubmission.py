@@ -173,8 +173,9 @@ def _pages(records: dict[TaskId, Record]) -> Iterator[list[TaskId]]:
 
 
 def _inputs_of(connection: Connection, task_ids: set[TaskId]) -> dict[TaskId, Hold]:
-    """Return the results that are arguments, for the controller to get from this client.
+    """Return the results of these tasks, which resubmitted tasks take as arguments.
 
+    The controller gets them from this client, which fetches them from the history if necessary.
     Results of unfinished tasks reach the controller directly.
     """
     ledger = connection.ledger

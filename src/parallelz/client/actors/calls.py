@@ -33,7 +33,10 @@ Function = Callable[..., object]
 
 
 class Address(NamedTuple):
-    """All that another process needs to call an actor, besides its factory."""
+    """Identifies an actor for other processes: its id, its engine and its name.
+
+    A process that calls the actor needs this, and the factory that has created the actor.
+    """
 
     actor_id: TaskId
     engine_id: EngineId
@@ -115,7 +118,10 @@ class Caller:
     def create(
         self, create: Create, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> None:
-        """Call the factory, which gives the actor its id."""
+        """Submit the task that creates the actor on its engine by calling its factory.
+
+        The id of this task becomes the id of the actor.
+        """
         options = replace(self._options or TaskOptions(), creates_actor=True)
         self._ship()
         self.creation = self._submit(create.name, (create, *args), kwargs, options)
@@ -127,7 +133,11 @@ class Caller:
     def call(
         self, operation: str | Function, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> CallResult:
-        """Call a method by its name, or a function with the object."""
+        """Submit a call to the actor, without waiting.
+
+        If `operation` is a string, the engine calls the actor's method with that name. If it is
+        a function, the engine calls it with the actor's object as the first argument.
+        """
         self.check_open()
         if self.twins and not self._is_stream:  # whose first calls precede its assignment
             self.warn_of_twins()
@@ -155,7 +165,11 @@ class Caller:
             raise RuntimeError(f"the actor {self.address.name} is closed: {cause}")
 
     def _ship(self) -> None:
-        """Use the factory as it is now, with its globals and the client's initializers."""
+        """Pickle the actor's factory again, so that the next call sees the current globals.
+
+        This includes the client's initializers. A stream is left alone, because its values must
+        not depend on how fast the program reads them.
+        """
         self.connection.check_open()
         if self._is_stream:  # one call, whose globals must not depend on the reader's pace
             return
@@ -181,7 +195,11 @@ class Caller:
         return CallResult(self, sent)
 
     def cause_of(self, result: CallResult, error: Exception) -> Exception:
-        """Return what to raise for a call that has ended with an error."""
+        """Return the exception to raise for a call of the actor that has failed with `error`.
+
+        If the engine has died, the exception says that the actor is lost. If the actor could
+        not be created, it is the factory's error, which is the real cause.
+        """
         if type(error) is EngineError:
             self._is_loss_known = True
             return EngineError(f"the actor {self.address.name} is lost: {error}")
@@ -205,9 +223,10 @@ class Caller:
         ]
 
     def begin_closing(self, *, is_dropped: bool = False) -> CallResult:
-        """Close the actor after its earlier calls; a stream drops those that are waiting.
+        """Submit the call that closes the actor after its earlier calls, and return its result.
 
-        `is_dropped`: the caller is a destructor, in which pickling could deadlock.
+        A stream first aborts the calls that have not started. `is_dropped` says that a
+        destructor calls this. Nothing is pickled then, because that could deadlock.
         """
         if self.closing is None:
             self.twins = []

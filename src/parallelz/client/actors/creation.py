@@ -54,7 +54,10 @@ def new_actor(
 def new_stream(
     view: CreatingView, flags: Mapping[str, Any], factory: Function, arguments: Arguments
 ) -> Stream:
-    """The same for a stream."""
+    """Return a new stream, which is an iterator that `factory` creates on an engine.
+
+    `flags` are the options that were set on the view.
+    """
     return Stream(_create(view, flags, factory, arguments, is_stream=True))
 
 
@@ -117,7 +120,10 @@ def _check_flags(flags: Mapping[str, Any], what: str) -> None:
 
 
 def _candidates(view: CreatingView, options: TaskOptions, what: str) -> list[EngineId]:
-    """Return the present engines of a view that have its labels and resources."""
+    """Return the engines of a view that have the labels and resources in `options`.
+
+    Raise an error if there are none. `what` names the actor or stream in its message.
+    """
     connection = view._connection
     connection.check_open()
     present = connection.ledger.engines

@@ -47,7 +47,10 @@ def connection_for(address: Address) -> Connection:
 
 
 def await_at_end(result: CallResult) -> None:
-    """Let the running task, if there is one, end only after this call."""
+    """Make the task that runs in this process wait for a call of an actor before it ends.
+
+    `result` is the result of that call. Outside a task, do nothing.
+    """
     if is_on_engine() and (task_id := lenders[0].running_id):
         lenders[0].after_each_task(_await_calls)
         calls = _calls.setdefault(task_id, deque())
@@ -57,7 +60,7 @@ def await_at_end(result: CallResult) -> None:
 
 
 def _await_calls() -> None:
-    """Wait for the calls of the task that ends; raise the first error that it has not read."""
+    """Wait for the actor calls of the task that is ending; raise the first unread error."""
     calls = _calls.pop(lenders[0].running_id, ()) if _calls else ()
     if not calls or isinstance(sys.exception(), KeyboardInterrupt):  # a cancelled task must end
         return

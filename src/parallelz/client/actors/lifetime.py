@@ -77,7 +77,7 @@ def own_actors(connection: Connection) -> OwnActors:
 
 
 def begin_closing(caller: Caller) -> None:
-    """Close an actor after its calls, or without them if the user has just pressed Ctrl-C."""
+    """Start to close an actor after its pending calls; after Ctrl-C, cancel those first."""
     if isinstance(sys.exception(), KeyboardInterrupt):
         caller.interrupt()
     caller.begin_closing()

@@ -80,7 +80,10 @@ class Stream:
 
 
 def _discard(ahead: deque[CallResult]) -> None:
-    """Forget calls whose errors a local generator would never have raised."""
+    """Drop the calls that a stream has made ahead of its reader, and ignore their errors.
+
+    A local generator would never have run that far, so it would not have raised them.
+    """
     while ahead:
         ahead.pop()._submissions()[0].mark_failures_seen()
 

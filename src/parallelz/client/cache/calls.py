@@ -147,7 +147,11 @@ class CachedCalls:
         return MapFunction(self._connection, DEFAULT_MODE, self._function, ())
 
     def _read_function(self) -> None:
-        """Compute the function's digest. None of the user's code may run until it is fixed."""
+        """Hash the function with all it depends on, and open its results in the cache.
+
+        None of the user's code may run between this and `_fix`, which pickles the function.
+        Otherwise the engines could get another state than the one that was hashed.
+        """
         cache, name = self._cache, self._name
         with _refusal_for(name):
             around = EngineSurroundings(self._connection, self._targets, cache.digests_folder)
@@ -178,7 +182,12 @@ class CachedCalls:
         *,
         is_former: bool = False,
     ) -> CallKeys:
-        """Return the keys of the function; with `surplus` parts, those that 0.6.0 has used."""
+        """Return the object that computes the cache keys for calls of this function.
+
+        To find the results of earlier releases, the keys must be computed as those did.
+        `surplus` adds digests that release 0.6.0 included and this one omits, such as the
+        version of parallelz. `is_former` selects the keys of releases before 0.2.0.
+        """
         connection, of_map = self._connection, self._of_map
         versions = EngineVersions(engine_versions, surplus)
         origins = [origin for each in self._steps for origin in each.origins()]
@@ -205,14 +214,22 @@ class CachedCalls:
         return keys
 
     def _surplus_of_shelves(self) -> Iterator[Mapping[str, bytes]]:
-        """Yield the surplus parts of each shelf that may have this function's results."""
+        """Yield the extra digests under which release 0.6.0 may have cached this function.
+
+        That release put more into its keys, such as the version of parallelz. There is one
+        mapping for each stored version of the function that may differ from this one only in
+        that way.
+        """
         keys, changes = self._keys, self._of_map.changes
         if keys.versions.has_met_parallelz or (changes and changes.for_cache()):
             stored = self._cache.other_states(self._name, keys.digest)
             yield from (surplus_in(each) for each in stored if may_be_same(each, keys.parts))
 
     def _fix(self) -> Fixed:
-        """Return the function as it is now, for engines that observe its tasks."""
+        """Pickle the function once, in a form that makes engines report the files it uses.
+
+        Later calls return the same pickle, so all tasks get the same state of the function.
+        """
         if self._fixed is None:
             here = self._entries.look()
             function = self._keys.shipped(self._function)
@@ -229,7 +246,10 @@ class CachedCalls:
         return self._fixed
 
     def _take_sequences(self, sequences: Sequence[Iterable[object]]) -> None:
-        """Read and send only once what the items share. They must not change any more."""
+        """Note the inputs of a map, so that values that items share are hashed and sent once.
+
+        The inputs must not change afterwards.
+        """
         if are_in_memory(sequences):
             self._sequences = sequences
             self._read_once(repeated_in(sequences, COUNT_MIN))
@@ -239,7 +259,11 @@ class CachedCalls:
             keys.read_once(values)
 
     def _call_for(self, miss: _Miss) -> Call:
-        """Return the call to submit, after `_fix`."""
+        """Return the call to submit for an item that is not in the cache. Call `_fix` first.
+
+        If the items share data that travels with the function, the call has placeholders for
+        that data.
+        """
         if not self._sent:
             return miss.call
         kind, args, kwargs = miss.call
@@ -288,7 +312,7 @@ class CachedCalls:
         ordered: bool,
         return_exceptions: bool,
     ) -> LazyMapIterator:
-        """Look up or submit each item when it is read; see `LazyMapIterator`."""
+        """Return a lazy map that looks each item up in the cache, and submits it if missing."""
         self._of_map = function
         self._read_function()
         if self._mode.copies is False:
@@ -335,7 +359,11 @@ class CachedCalls:
         return (places, 0) if isinstance(places, Submission) else places[0]
 
     def _places(self, calls: Iterator[Call]) -> Submission | list[TaskRef]:
-        """Return the place of each call's result, or one submission if all are in the cache."""
+        """Look calls up in the cache, submit the missing ones, and return all their tasks.
+
+        Each task is a pair of a submission and an index. A cached result looks like a finished
+        task. If all results are cached, return just the one submission that holds them.
+        """
         hits, missing, are_hits = submission_of_hits(self._name), list[_Miss](), bytearray()
         with _refusal_for(self._name), collection_paused():
             while group := [*itertools.islice(calls, GROUP_MAX)]:
@@ -364,7 +392,11 @@ class CachedCalls:
         return [next(sources[is_hit]) for is_hit in are_hits]
 
     def _warn_of_program(self) -> None:
-        """Say once what was compared for a program, whose own reads nobody can see."""
+        """Warn once if a cached result comes from a task that ran an external program.
+
+        The cache cannot see which files such a program reads, so the warning names the files
+        that it has checked.
+        """
         names, topic = self._entries.compared_for_program, (self._name, "program")
         if names is None or topic in self._use.said:
             return
@@ -381,7 +413,11 @@ class CachedCalls:
     def _look_up(
         self, calls: Sequence[Call]
     ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
-        """Return the key of each call, and its result or the change that has outdated it."""
+        """Return the cache key of each call, and what the cache has for each.
+
+        That is the stored result, or a text such as "data.csv has changed" if the result is
+        outdated, or "" if there is none.
+        """
         keys = [*map(self._keys.key_of, calls)]
         found = self._entries.find(keys)
         if (former := self._former) is not None:
@@ -403,7 +439,12 @@ class CachedCalls:
     def _with_shared_data(
         self, entries: Entries, keys: list[tuple[bytes, Context]], found: list[Stored | str]
     ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
-        """With ``copy=False``, return other keys, and add the results that they have."""
+        """For a map with ``copy=False``, also look under the keys that only such maps use.
+
+        Its tasks might change the data that they share, so other maps must not reuse their
+        results. Return those keys and the merged findings. For any other map, return `keys` and
+        `found` unchanged.
+        """
         if self._mode.copies is not False:
             return keys, found
         # Tasks may break their promise, so only such maps find what they have computed.
@@ -451,7 +492,10 @@ class CachedCalls:
 
 
 def _merged(first: list[Stored | str], second: list[Stored | str]) -> list[Stored | str]:
-    """Return each call's result from either list, or else a change that has outdated it."""
+    """Merge two cache lookups of the same calls, and prefer a stored result for each call.
+
+    An entry that is a string means a miss, and says what has changed, if that is known.
+    """
     pairs = zip(first, second, strict=True)
     return [other or each if isinstance(each, str) else each for each, other in pairs]
 
@@ -484,7 +528,10 @@ class _MissReasons:
 
     @functools.cached_property
     def changes(self) -> str:
-        """How the function differs from its most similar state in the cache, if it does."""
+        """A text that says how the function differs from its most similar cached version.
+
+        It is "" if the cache has results for the function as it is now.
+        """
         if self.is_known:
             return ""
         now = self._parts
@@ -510,7 +557,12 @@ class _MissReasons:
 def _without_surplus(
     before: Mapping[str, bytes], now: Mapping[str, bytes]
 ) -> Mapping[str, bytes]:
-    """Drop the parts that only 0.6.0 has counted, unless nothing else explains a miss."""
+    """Return a function's stored digests without those that only release 0.6.0 included.
+
+    `before` has the stored digests by label, and `now` has the current ones. If the two would
+    then be equal, the digests of changes to modules are kept, because only they can explain the
+    cache miss.
+    """
     gone = surplus_in(before).keys() - now.keys()
     rest = {label: digest for label, digest in before.items() if label not in gone}
     if rest != now:
@@ -555,7 +607,11 @@ def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:
 
 
 def _check_engines(names: EngineNames, found: Fingerprint) -> None:
-    """Raise CannotCache if code reads a variable whose value this program does not know."""
+    """Raise CannotCache if code reads a variable that may have been set on the engines.
+
+    This program does not know the value of such a variable, so the cache key cannot cover it.
+    `found` describes the code, and `names` has the names that were set on the engines.
+    """
     _check_names(names, found)
     for module, name in found.module_variables if names.mentioned else ():
         if _may_have_changed(names, module, name):

@@ -49,7 +49,10 @@ _NO_REPORT = Report({}, [], {}, {}, is_opaque=False, cwd="", objection="")
 
 
 class Entries:
-    """The results of one function, as seen from the working directory of its tasks.
+    """Finds the valid cached results of one function, and stores new ones.
+
+    A result is valid if the files and environment variables that its task has used are
+    unchanged. Relative file names start at the tasks' working directory.
 
     Attributes
     ----------
@@ -77,13 +80,21 @@ class Entries:
         self._shared_changes: dict[tuple[str, bytes], str] = {}
 
     def look(self, *, waits_for_engine: bool = True) -> Files:
-        """Return the files as they are now, and the code as it was when the call was made."""
+        """Return a fresh view of the files, to check cached results against.
+
+        Questions about code are answered with its state at the time of the call, not with its
+        present state.
+        """
         here = self._surroundings.files(waits_for_engine=waits_for_engine)
         here.code_states = self._keys.code_states
         return here
 
     def named_in(self, contexts: Sequence[Context], here: Files) -> Iterator[list[Use]]:
-        """Yield what the strings and paths of each call, or of the function, name now."""
+        """Yield, for each context, the files, folders and variables that its strings name.
+
+        A context holds the strings and paths in a call's arguments, or in the function. For
+        example, the argument "data.csv" counts if such a file exists now.
+        """
         here.prefetch(itertools.chain.from_iterable(map(self._questions_on, contexts)))
         for context in contexts:
             yield [use for each in self._questions_on(context) for use in here.ask(*each)]
@@ -99,7 +110,11 @@ class Entries:
         return questions
 
     def stamps_of(self, contexts: Iterable[Context]) -> list[Stamps]:
-        """Return the stamps of what each call names, to compare them when its task has run."""
+        """Return, for each call, a stamp of each file that its arguments name.
+
+        A stamp changes whenever its file does. The stamps are compared after the task has run,
+        to detect a change meanwhile.
+        """
         here = self.look()
         named = [*self.named_in([*contexts], here)]
         here.prefetch(("stamp", use) for uses in named for use in uses)
@@ -108,7 +123,11 @@ class Entries:
     # -- reading ---------------------------------------------------------------------------
 
     def find(self, keys: Sequence[tuple[bytes, Context]]) -> list[Stored | str]:
-        """Return the valid result for each call, or what has changed; "" if it has none."""
+        """Return the cached result for each key, if that is still valid.
+
+        Otherwise the entry is a text such as "data.csv has changed", or "" if nothing is
+        stored.
+        """
         here = self.look()
         has = functools.partial(_has_after_move, here)
         found: list[Stored | str] = []
@@ -169,7 +188,11 @@ class Entries:
             ]
 
     def _shared_change(self, cwd: str, key: bytes, here: Files) -> str:
-        """Return how the files that the function names differ from a record of them."""
+        """Return a text if a file that the function's code names has changed, or else "".
+
+        The earlier states of these files are stored once for all calls, under `key`. `cwd` was
+        the working directory then.
+        """
         if (cwd, key) not in self._shared_changes:
             record = self.shelf.find([key])[0] if key else None
             uses = marshal.loads(record[0]) if record else {}
@@ -183,7 +206,11 @@ class Entries:
         return self._shared_changes[cwd, key]
 
     def _is_output(self, name: str) -> bool:
-        """Return whether tasks write there, so that it counts only for those that do."""
+        """Return whether cached tasks have written to this file or folder.
+
+        Such a name counts as an output. A change in it outdates only the results of tasks that
+        write there.
+        """
         return name in self._outputs or self.shelf.find([_output_key(name)]) != [None]
 
     # -- writing ---------------------------------------------------------------------------
@@ -191,7 +218,12 @@ class Entries:
     def add(
         self, results: Sequence[tuple[bytes, Context, Stamps, Report | None, Stored]]
     ) -> None:
-        """Store results, except those whose engines have seen other files or variables."""
+        """Store new results in the cache, with the states of the files that their tasks used.
+
+        Each entry has the call's key and context, the stamps of its files before the run, the
+        engine's report of what the task used, and the pickled result. A result is skipped with
+        a warning if its engine saw other files or variables than the cache sees.
+        """
         here = self.look(waits_for_engine=False)
         check = _ReportCheck(here)
         asked = (
@@ -246,7 +278,10 @@ class Entries:
         return {here.absolute(name): name for name in names}
 
     def _outputs_among(self, written: Iterable[str], here: Files) -> set[str]:
-        """Return the function's strings that name these files or their folders, if new."""
+        """Return the strings in the function that name a `written` file or a folder above it.
+
+        Strings that are already known to name outputs are left out.
+        """
         places = {each for name in written for each in here.with_parents(name)}
         found = {self._names_by_path[each] for each in places if each in self._names_by_path}
         return {name for name in found if not self._is_output(name)}
@@ -271,7 +306,10 @@ class Entries:
 
 
 class _ReportCheck:
-    """Compares the reports of results that are stored together with the present files."""
+    """Checks that the files which tasks have reported using are still as the engines saw them.
+
+    Only then may their results go into the cache.
+    """
 
     def __init__(self, here: Files) -> None:
         self.here = here
@@ -287,7 +325,11 @@ class _ReportCheck:
             yield from (("state", use) for use in stamps)
 
     def state(self, use: Use) -> State:
-        """Return the present state, or raise CannotCache if there is none."""
+        """Return the present state of a file, folder or other input that a task has used.
+
+        Raise CannotCache if a later change could not be detected, as in a folder with too many
+        files.
+        """
         state = self.here.state(use)
         if state[0] == TOO_MANY:
             raise CannotCache(f"{use[1]} has too many files to check them for changes")
@@ -299,9 +341,11 @@ class _ReportCheck:
         return state
 
     def is_explained(self, tree: str, report: Report, paths: Collection[str]) -> bool:
-        """Return whether the files that a task was seen to use in a folder stand for it.
+        """Return whether it is enough to track the files that a task used in the folder `tree`.
 
-        A `Path` is meant as a place of files, whereas a string may name one by chance.
+        Otherwise a change anywhere in the folder outdates the result. Files that the task has
+        only read are not enough if it was given the folder as a `Path`, which `paths` lists. A
+        `Path` is meant as a place of files, whereas a string may name a folder by chance.
         """
         names = [*report.written]
         if not (report.is_opaque or tree in paths):
@@ -317,7 +361,13 @@ class _ReportCheck:
         )
 
     def checked(self, report: Report, stamps: Stamps, dropped: Collection[Use]) -> Uses:  # noqa: C901, PLR0912
-        """Return the states for the notes; raise CannotCache if they must not be stored."""
+        """Return the state of each input of a task, to store with its result.
+
+        `report` says what the engine saw the task use, and `stamps` describes the files in its
+        arguments before the run. Folders in `dropped` are tracked only by their single files.
+        Raise CannotCache if an input has changed meanwhile, or differs between here and the
+        engine.
+        """
         if report.objection:
             raise CannotCache(report.objection)
         uses = {}
@@ -358,13 +408,20 @@ class _ReportCheck:
         return uses
 
     def _is_trusted(self, use: Use, report: Report) -> bool:
-        """Return whether an engine would only repeat the check that ended the task."""
+        """Return whether to accept the state that an engine has reported for an input.
+
+        That is so if the files are on another host, and asking an engine would only repeat the
+        check that was made when the task ended.
+        """
         return (
             self.here.is_remote and report.cwd == self.here.cwd and use not in report.remembered
         )
 
     def _is_late(self, use: Use, report: Report) -> bool:
-        """Return whether an output may yet appear here. Until it does, there is no hit."""
+        """Return whether a file that the task wrote is missing here, but may appear later.
+
+        The result is stored anyway, but the cache does not return it until the file exists.
+        """
         name, here = use[1], self.here
         is_same_path = report.cwd == here.cwd or here.paths.isabs(name)
         return is_same_path and name in report.written and not here.exists(name)
@@ -392,7 +449,11 @@ def _output_key(name: str) -> bytes:
 def _changes(
     cwd: str, uses: Uses, named: Iterable[Use], has: Callable[..., bool]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the name of each use that has changed or is new, with a text that says so."""
+    """Yield the name of each changed or new input of a cached result, with a message.
+
+    `uses` has the stored states of the inputs, such as files, and `named` has the inputs that
+    the call names now. ``has(cwd, use, state)`` returns whether a state still holds.
+    """
     for use, state in uses.items():
         if state != _ANY and state[0] != BY_FILE and not has(cwd, use, state):
             yield use[1], f"{text_of_use(use)} has changed"
@@ -403,15 +464,20 @@ def _changes(
 
 
 def _has_after_move(here: Files, cwd: str, use: Use, state: State) -> bool:
-    """Return whether a state that was recorded in this or another working directory holds."""
+    """Return whether an input, such as a file, still has its recorded `state`.
+
+    `cwd` was the working directory at that time. If the project has moved since, a path inside
+    it is checked in both places.
+    """
     return all(here.has(each, state) for each in _after_move(here, cwd, use))
 
 
 def _after_move(here: Files, cwd: str, use: Use) -> list[Use]:
-    """Return what stands for a use that was recorded in this or another working directory.
+    """Return the paths to check for an input that was recorded in the directory `cwd`.
 
-    An absolute path in that directory may have been derived from the project's place. So it
-    counts in both places, as far as they exist.
+    Usually that is just `use`. But if the project has moved from /old to /new, then
+    /old/data.csv may have been derived from the project's location. So both it and
+    /new/data.csv count, as far as /old and /new exist.
     """
     role, name = use
     if cwd == here.cwd or not (name + here.sep).startswith(cwd + here.sep):
@@ -428,7 +494,10 @@ def _questions_on_notes(here: Files, records: Iterable[Stored]) -> Iterator[Ques
 
 
 def _questions_on_uses(here: Files, cwd: str, uses: Uses) -> Iterator[Question]:
-    """Yield what must be asked to find that nothing has changed."""
+    """Yield the questions about files that show whether a result's inputs are unchanged.
+
+    `uses` has the states of those inputs, as recorded in the working directory `cwd`.
+    """
     for use, state in uses.items():
         if state[0] == BY_FILE:
             yield "files_in", use[1]
@@ -448,7 +517,11 @@ class FormerEntries:
         self._newer: dict[str, bool] = {}
 
     def find(self, key: bytes, context: Context, outputs: Collection[str]) -> Stored | str:
-        """Return a result, unless a file that its strings name is newer than it is."""
+        """Return the result that is stored under `key`, or "" if there is none.
+
+        If the call or its function names a file that is newer than the stored results, return a
+        text that says so instead. Files in `outputs`, which tasks write, do not count.
+        """
         stored = self._shelf.find([key])[0]
         if stored is None:
             return ""

@@ -13,7 +13,9 @@ from parallelz.serialize.fingerprints.uses import CODE, MISSING, State, Use, nor
 
 
 class Files:
-    """The files at one moment: no question is asked twice. See `Answers` for the methods.
+    """Answers the cache's questions about the files that tasks see, and remembers each answer.
+
+    An instance therefore describes the files at one moment.
 
     Attributes
     ----------
@@ -41,12 +43,19 @@ class Files:
 
     @classmethod
     def local(cls, cwd: str, memory: Path) -> Files:
-        """Return those of this host. `memory` is a folder for the digests of large files."""
+        """Return a view of the files of this host, in which relative names start at `cwd`.
+
+        `memory` is a folder that keeps the digests of large files, so that they are not hashed
+        again.
+        """
         answers = Answers(cwd, memory)
         return cls(Directories(*answers.place()), answers.to, is_remote=False)
 
     def ask(self, *question: object) -> Any:  # noqa: ANN401 - it depends on the question
-        """Return the answer to a `Question`."""
+        """Call a method of `Answers` where the files are, and remember what it returns.
+
+        `question` is the method's name and its arguments, as in ``ask("exists", "a.csv")``.
+        """
         if question not in self._known:
             self._known[question] = self._answer([question])[0]
         return self._known[question]
@@ -63,13 +72,13 @@ class Files:
         return cast("bytes", self.ask("stamp", use))
 
     def state(self, use: Use) -> State:
-        """Return the present state."""
+        """Return the present stamp and digest of a task's input, such as a file or code."""
         if use[0] == CODE:
             return self.code_states.get(use[1], MISSING), b""
         return cast("State", self.ask("state", use))
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a state is still the present one."""
+        """Return whether a task's input, such as a file, still has a state recorded earlier."""
         if use[0] == CODE:
             return state == self.state(use)
         return bool(self.ask("has", use, state))
@@ -79,7 +88,7 @@ class Files:
         return bool(self.ask("exists", name))
 
     def inode(self, name: str) -> int:
-        """Return a number that is equal on hosts that share a file."""
+        """Return a file's inode number, which is equal on all hosts that share the file."""
         return int(self.ask("inode", name))
 
     def absolute(self, name: str) -> str:
@@ -87,7 +96,7 @@ class Files:
         return str(self.paths.normpath(self.paths.join(self.cwd, name)))
 
     def normal(self, name: str) -> str:
-        """Return a name as engines report it."""
+        """Return a file name in the form that engines report: normalized, with "~" expanded."""
         if not self.is_remote:
             return normal(name)
         if name[:2] in ("~", "~/", f"~{self.sep}"):

@@ -31,7 +31,10 @@ _DOUBTFUL: State = (b"", b"")  # it changed meanwhile, and may be an input or an
 
 
 class ProgramFolders:
-    """Records and compares such folders, as they are at one moment.
+    """Records and checks the files in folders where cached tasks have run external programs.
+
+    The cache cannot see which files a program reads. So every file in such a folder counts as
+    an input, unless it is marked as the output of a task.
 
     Attributes
     ----------
@@ -46,7 +49,12 @@ class ProgramFolders:
         self._path = here.absolute
 
     def state_of(self, report: FolderReport, written: Collection[str]) -> State:
-        """Return the state that a hit needs, and mark the task's outputs."""
+        """Return the state of a program's folder, to store with a task's result.
+
+        The state lists the files that must stay unchanged for the result to be valid. Files
+        that the task has produced are marked as outputs. `written` names those that it was seen
+        to write.
+        """
         files, earlier = report
         outputs = {*map(self._path, written)}
         counted = {}
@@ -67,7 +75,11 @@ class ProgramFolders:
     def changes(
         self, uses: dict[Use, State], has: Callable[[Use, State], bool]
     ) -> Iterator[str]:
-        """Yield a text for each file that outdates a result with these uses."""
+        """Yield a message for each changed or new file in the folders that a program has used.
+
+        `uses` has the stored inputs of a cached result, and `has` returns whether an input
+        still has a given state.
+        """
         for (_, folder), (stamp, data) in uses.items():
             if stamp != BY_FILE:
                 continue
@@ -104,7 +116,11 @@ class ProgramFolders:
         return any(key in self.marks for key in keys) or any(self._shelf.find(keys))
 
     def _read_marks(self, name: str, *kinds: bytes) -> bool:
-        """Try the stamp first, which needs no hashing. The mark of a fresh file lacks it."""
+        """Return whether a file, as it is now, is marked as a task's output of one of `kinds`.
+
+        The file's stamp is tried first, because that needs no hashing. The mark of a very new
+        file has no stamp, so the digest is tried next.
+        """
         use, here = (CONTENT, name), self._here
         if self._is_marked(name, (here.stamp(use), b""), *kinds):
             return True

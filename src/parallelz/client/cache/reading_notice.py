@@ -10,7 +10,7 @@ SILENT_S = 2.0  # of processor time, so that a busy computer does not blame a sm
 
 
 class ReadingNotice:
-    """Writes at most one line for a call."""
+    """Tells the user, at most once per call, that hashing their modules takes a long time."""
 
     def __init__(self, function_name: str) -> None:
         self._function_name = function_name

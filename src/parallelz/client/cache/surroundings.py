@@ -45,7 +45,7 @@ PATIENCE_S = 1.0
 
 
 class EngineSurroundings:
-    """What surrounds the tasks of a view with these targets.
+    """Finds out which files and package versions the engines of a view see, for the cache.
 
     Attributes
     ----------
@@ -70,16 +70,17 @@ class EngineSurroundings:
         self.are_versions_assumed = not versions.listings and versions.expects_others() is None
 
     def files(self, *, waits_for_engine: bool = True) -> Files:
-        """Return the files as they are now."""
+        """Return a fresh view of the files that the engines see, on this host or on theirs."""
         if self._remote is None:
             return Files.local(self.cwd, self._memory)
         answer = partial(self._answers, self.cwd, waits_for_engine=waits_for_engine)
         return Files(self._remote, answer, is_remote=True)
 
     def versions(self) -> Mapping[str, str]:
-        """Return the versions of their packages, or all versions where engines disagree.
+        """Return the version of each package on the engines, by the package's name.
 
-        Without engines, those that have left stand for them, or else this program does.
+        If engines disagree, the value is a text such as "1.0 or 2.0". If there are no engines,
+        use the versions of those that have left, or else those of this program.
         """
         known = self._connection.definitions.versions.listings.copy()
         listings = {known[each] for each in self._engine_ids() or known if each in known}
@@ -125,7 +126,11 @@ class EngineSurroundings:
         return answers
 
     def _wait_for_engine(self) -> None:
-        """Run an empty task. It makes a cluster grow, and says why if it has to wait."""
+        """Wait until there is an engine, by running an empty task.
+
+        Unlike a plain wait, a task makes a cluster with `n_max` start an engine, and the user
+        learns why it is waiting.
+        """
         write_safely(
             "stderr",
             "The cache waits for an engine, to learn its packages and files. Your call is"
@@ -136,7 +141,10 @@ class EngineSurroundings:
         AsyncResult(self._connection, submission, is_single=True).get_or_cancel()
 
     def _first_reply(self, questions: bytes) -> bytes | None:
-        """Ask more and more engines until one replies. Return None if all have left."""
+        """Send encoded questions about files to one engine after another, until one replies.
+
+        Return that reply, or None if all engines have left.
+        """
         connection, use, began_s = self._connection, self._use, time.monotonic()
         unasked = sorted(self._engine_ids(), key=lambda each: each == use.checking_engine)
         asked: dict[EngineId, Request] = {}

@@ -235,7 +235,7 @@ class TaskFuture(Future[T]):
 
 
 def _as_broken_pool(error: Exception) -> Exception:
-    """Make the error of a crash a `BrokenProcessPool`, too; return any error."""
+    """Return a crash's error as one that is also a `BrokenProcessPool`; others unchanged."""
     if isinstance(error, EngineError | BrokenExecutor):
         # While Python exits, it refuses the first import of that class. Then nobody catches it.
         with contextlib.suppress(RuntimeError):
@@ -350,7 +350,11 @@ class ViewExecutor(Executor, Generic[V]):
             raise _as_broken_pool(BrokenExecutor(str(error))) from error
 
     def _answered(self, task_id: TaskId, _: int) -> None:
-        """Hand the result to the callback thread, because this thread may be the driver."""
+        """Have the callback thread set the result of a task's future, whose answer has arrived.
+
+        The calling thread may be the one that runs the connection, which must not wait for the
+        user's callbacks.
+        """
         self.connection.callbacks.call(partial(self._take_answer, task_id))
 
     def _take_answer(self, task_id: TaskId) -> None:
@@ -466,10 +470,11 @@ class ViewExecutor(Executor, Generic[V]):
         cancel_soon(self.connection, self._maps.places())
 
     def _cancel(self, future: TaskFuture[Any]) -> None:
-        """Abort a task that has not started, so quickly that a loop overtakes the engines.
+        """Cancel the task of a future unless it has started, and do not wait long for that.
 
-        Engines report short tasks late, and start more while we wait. So after one wait in
-        vain, tasks that are on an engine count as running for a moment.
+        A loop that cancels many futures must be faster than the engines, which keep starting
+        tasks, and report short ones late. So after one cancellation has failed, all tasks that
+        are already on an engine count as running for a moment.
         """
         is_hurried = time.monotonic() < self._hurries_until_s
         if not is_hurried and future.running():
@@ -571,9 +576,10 @@ def _printed(submission: Submission, index: int) -> Outputs | None:
 
 
 class ExecutorMaps:
-    """Reads the results of an executor's maps, and knows which of their tasks are unfinished.
+    """Reads the results of an executor's maps, and tracks their unfinished tasks.
 
-    It shares `unread` and `lock` with its `ViewExecutor`.
+    `unread` keeps the output of tasks whose results nobody has read. `lock` guards it, and both
+    are shared with the `ViewExecutor`.
     """
 
     def __init__(
@@ -597,7 +603,11 @@ class ExecutorMaps:
         return group
 
     def _answered(self, first: int, _: int) -> None:
-        """Forget a group after its last answer. This thread must not wait for the lock."""
+        """Stop tracking a group of tasks once all have ended, but keep their unread output.
+
+        `first` is the number of the group's first task. The thread that runs the connection
+        calls this, so it must not wait for the lock.
+        """
         group = self._unfinished.get(first)
         if group is None or group.submission.pending_count:
             return
@@ -636,7 +646,12 @@ class ExecutorMaps:
     def results(
         self, feed: Feed, count: int, buffersize: int | None, until_s: float | None
     ) -> Iterator[Any]:
-        """Submit `buffersize` groups of `count` tasks; the iterator submits the others."""
+        """Start a map, and return an iterator over its results.
+
+        `feed` reads the input, and submits it in groups of `count` tasks. The first
+        `buffersize` groups are submitted now, or all if that is None, and the iterator submits
+        the others. `until_s` is the deadline for the results.
+        """
         groups = map(self._add, iter(partial(feed.submit_next, count), None))
         pending = deque(islice(groups, buffersize))
         echo = OutputEcho(has_headings=True)

@@ -95,7 +95,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         parallel: object = None,
         **kwargs: Any,  # noqa: ANN401
     ) -> int:
-        """Return how many batches run at the same time; see joblib.
+        """Prepare for a `joblib.Parallel`, and return how many batches run at the same time.
 
         Raises
         ------
@@ -262,7 +262,10 @@ def _call(
 
 
 class _NamedCall:
-    """`_call` under the name of the user's function, for `max_running` and the history."""
+    """A callable that runs a batch of joblib, and has the name of the user's function.
+
+    The tasks get that name, so `max_running` and the history can tell functions apart.
+    """
 
     def __init__(self, name: str) -> None:
         self.__name__ = name

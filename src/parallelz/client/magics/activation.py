@@ -19,7 +19,7 @@ FindClients = Callable[[], Sequence[Any]]
 
 
 def activate(view: DirectView, suffix: str) -> None:
-    """Register magics for a view; see `DirectView.activate`."""
+    """Register magics such as ``%px`` for a view; `suffix` is appended to their names."""
     shell = running_shell()
     if shell is None:
         warnings.warn(
@@ -55,9 +55,10 @@ def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> 
 
 
 def _view_of_first(shell: Shell, clients: Sequence[Any]) -> DirectView:
-    """Return a view of all engines of the first client that the user has a name for.
+    """Return a view of all engines of the first client that a variable of the user refers to.
 
-    A client whose name was given to another one may stay open for a while.
+    If there is none, use the first client. The variables matter because an old client may stay
+    open for a while after a cell has assigned a new one to its name.
     """
     if not clients:
         from IPython.core.error import UsageError

@@ -24,7 +24,7 @@ _Display = tuple[int, object, Mapping[str, Any]]  # see `HeadedWriter.display`
 
 
 class HeldText:
-    """The text of one stream of several tasks that was not shown yet."""
+    """Buffers what several tasks write to stdout or stderr, to show equal text only once."""
 
     def __init__(self, count: int) -> None:
         self.texts = [""] * count
@@ -72,7 +72,10 @@ def _common_lines(texts: Sequence[str]) -> str:
 
 
 def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
-    """Return each different text once, with the numbers of the tasks that have written it."""
+    """Return each distinct nonempty text once, with the indices at which it occurs.
+
+    For example, ``["a", "b", "a"]`` gives ``[([0, 2], "a"), ([1], "b")]``.
+    """
     groups: dict[str, list[int]] = {}
     for number, text in enumerate(texts):
         if text:
@@ -115,7 +118,7 @@ class CellOutput(ABC):
         self._lines = live_lines()
 
     def update(self, ended_count: int, *, is_last: bool = False) -> None:
-        """Show what is new.
+        """Show the output that has arrived, and the progress: `ended_count` tasks have ended.
 
         Parameters
         ----------
@@ -136,7 +139,10 @@ class CellOutput(ABC):
 
     @abstractmethod
     def _show(self, displays: list[_Display], progress: int | None, *, is_last: bool) -> None:
-        """Show the text and these displays, and how many tasks have ended unless it is None."""
+        """Show the buffered text of the tasks, and their new displays, such as figures.
+
+        `progress` is the number of tasks that have ended, or None if no progress bar is wanted.
+        """
 
     @abstractmethod
     def end(self) -> None:

@@ -34,7 +34,7 @@ DEAD_RANK_WAIT_S = 5.0  # until MPI has ended the other ranks; Open MPI takes up
 
 
 class Interrupted(KeyboardInterrupt):
-    """The user has interrupted a cell of a notebook, and knows it."""
+    """A KeyboardInterrupt that a notebook shows as one line, without a traceback."""
 
     def _render_traceback_(self) -> list[str]:
         return [f"KeyboardInterrupt: {self}"]
@@ -128,11 +128,17 @@ class CellWatch:
             self._show_new(is_last=is_done, shows_errors=shows_errors)
 
     def _is_stuck(self) -> bool:
-        """Return whether a rank has failed, and its error was shown, but others do not end."""
+        """Return whether to stop waiting, because an MPI rank has failed and the others hang.
+
+        This is True only after the rank's error has been shown.
+        """
         return time.monotonic() >= self._stuck_s and not self._failures
 
     def _show_new(self, *, is_last: bool, shows_errors: bool) -> None:
-        """Show what is new."""
+        """Show the cell's new output and, if `shows_errors`, the errors of engines that failed.
+
+        `is_last` says that all engines have finished, so nothing is held back.
+        """
         for number in [n for n, result in self._running.items() if result.ready()]:
             result = self._running.pop(number)
             error = result.exception()

@@ -56,7 +56,10 @@ def complete_on_engines(
 
 
 def complete_keys(shell: InteractiveShell) -> None:
-    """Complete the names of engines after ``rc[:]["``, which IPython refuses to evaluate."""
+    """Enable Tab completion of the engines' variable names after ``rc[:]["``.
+
+    IPython cannot do that itself, because it refuses to evaluate ``rc[:]``.
+    """
 
     def complete(context: CompletionContext) -> _Found:
         found = _KEY_OF_ENGINES.search(context.text_until_cursor)

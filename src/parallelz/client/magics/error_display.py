@@ -31,13 +31,16 @@ _CELL_FILE = re.compile(r'File "<ipython-input-[^>]*>"')
 
 
 def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
-    """Change how a shell shows errors of these kinds, unless its user has done so."""
+    """Make IPython leave the frames of parallelz out of the tracebacks of failed calls.
+
+    Do nothing if the user has installed a custom exception handler.
+    """
     if not shell.custom_exceptions:
         shell.set_custom_exc(KINDS, _show)
 
 
 def show_all_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
-    """Undo `show_users_lines`."""
+    """Restore IPython's full tracebacks, which `show_users_lines` has shortened."""
     if shell.custom_exceptions is KINDS:
         shell.set_custom_exc((), None)
 

@@ -298,7 +298,10 @@ def expanded(code: str, names: Mapping[str, object]) -> str:
 
 
 def _refers_to_names(source: str) -> bool:
-    """Return whether this is an expression with names, and not the items of a set."""
+    """Return whether the text between two braces is an expression that uses variables.
+
+    It is True for ``x + 1``, and False for ``1`` or for ``a, b``, which is a set's content.
+    """
     try:
         expression = ast.parse(source.strip(), mode="eval").body
     except SyntaxError:

@@ -46,7 +46,8 @@ def length_of(sequence: Any) -> int | None:  # noqa: ANN401 - any iterable
 def read_strictly(sequences: Sequence[Iterable[object]]) -> tuple[Iterable[object], ...]:
     """Return sequences that raise ValueError, as `zip` does, if one ends before the others.
 
-    Known lengths are for `check_lengths`.
+    If all lengths are known in advance, return the sequences unchanged, because `check_lengths`
+    compares those.
     """
     if len(sequences) < 2 or None not in map(length_of, sequences):
         return tuple(sequences)
@@ -55,7 +56,10 @@ def read_strictly(sequences: Sequence[Iterable[object]]) -> tuple[Iterable[objec
 
 
 def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, object]) -> None:  # noqa: ANN401
-    """Warn if a keyword of a map, unless it is None, is an unfilled parameter of its function.
+    """Warn if a keyword of a map was probably meant for the mapped function.
+
+    For example, in ``map(f, items, n=4)`` the map takes ``n``, even if ``f`` has a parameter
+    ``n``. Keywords that are None, and parameters that get a value otherwise, cause no warning.
 
     Parameters
     ----------

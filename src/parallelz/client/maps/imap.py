@@ -87,7 +87,7 @@ Show = Callable[[Submission, int], object]
 
 
 class Group:
-    """Reads the results of tasks that were submitted together.
+    """Reads the results of a lazy map's tasks that were submitted together.
 
     Attributes
     ----------
@@ -111,7 +111,10 @@ class Group:
         self.sliced = SliceValues(submission)
 
     def value(self, place: int, show: Show) -> ResultValue:
-        """Return the value of a task that has ended, or `Failed`; show its output first."""
+        """Return the value of the finished task at index `place`, or `Failed` if it failed.
+
+        If the task has printed anything, first call `show` with it.
+        """
         if (found := self.sliced.around(place)) is not None:
             return found[1][place - found[0]]
         value = outcome_of(self._ledger, self.submission, place)
@@ -120,7 +123,11 @@ class Group:
         return value
 
     def items(self, place: int, show: Show) -> list[ResultValue] | Failed:
-        """Like `value`, but return a list with one result for each item of the task's chunk."""
+        """Return a list with a result for each item of the finished task at index `place`.
+
+        Return `Failed` if the task failed. If it has printed anything, first call `show` with
+        it.
+        """
         value = self.value(place, show)
         return value if self.lengths[place] > 1 or type(value) is Failed else [value]
 
@@ -294,7 +301,11 @@ class LazyMapIterator(ResultIterator):
         return buffer_bytes((group.submission, place)) > PAYLOAD_BYTES_MAX
 
     def _unfinished_results(self) -> Iterator[AsyncResult]:
-        """Yield each task at once, because only a result that is needed stays on its host."""
+        """Yield an `AsyncResult` for each task of the map, without waiting for its end.
+
+        Another map can then take these as its arguments at once. That matters because a result
+        stays on its engine's host only if another task already needs it.
+        """
         running: list[TaskRef] = []  # they count for the limit until they have ended
 
         def has_room() -> bool:
@@ -326,11 +337,18 @@ class LazyMapIterator(ResultIterator):
         look(place)
 
     def _display_with(self, wait: Callable[[Callable[[], bool]], object], show: Show) -> None:
-        """Wait for results, and show the output of their tasks, with these functions."""
+        """Replace how this iterator waits for results and shows the output of their tasks.
+
+        `wait` blocks until the function that it gets returns True. `show` gets a submission and
+        the index of a task in it.
+        """
         self._wait, self._show = wait, show
 
     def _pass_slow_items(self, backlog: Backlog) -> None:
-        """Read beyond the limit while waiting for a result, as far as `backlog` allows."""
+        """Let the map submit more items than its usual limit while it waits for a slow one.
+
+        `backlog` decides how many, by the number and size of the results that are waiting.
+        """
         self._backlog = backlog
         for number, (group, place) in self._pending.items():
             backlog.add(number, (group.submission, place))
@@ -375,9 +393,9 @@ class LazyMapIterator(ResultIterator):
     # -- the input -------------------------------------------------------------------------
 
     def _read_ahead(self) -> None:
-        """Read one step if allowed, and more while there is no result to return.
+        """Read and submit more of the input, as far as the limit on unfinished tasks allows.
 
-        With a slow input, results that are ready are returned before the next item is read.
+        Stop early when a result is ready, so that a slow input does not delay it.
         """
         limit = self._limit(step := int(self._step))
         step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)
@@ -503,7 +521,11 @@ class LazyMapIterator(ResultIterator):
 
 
 def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
-    """Return a function that returns the limit of unfinished tasks; see `LazyMapIterator`.
+    """Turn the option `max_outstanding` into a function that returns the current limit.
+
+    The limit is the number of tasks that a lazy map may have outstanding. With "auto", it grows
+    with the number of engines, and with the function's argument, which is how many tasks are
+    submitted at a time.
 
     Raises
     ------
@@ -521,7 +543,10 @@ def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callabl
 
 
 def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
-    """Divide the input into tasks, including the items before an error of the input."""
+    """Yield the items in tuples of `size`, one for each task.
+
+    If the input raises an error, first yield the items that were read before it.
+    """
     chunk: list[tuple[object, ...]] = []
     try:
         for item in items:
@@ -538,10 +563,10 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
 
 
 def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
-    """Like `_chunks_of`, for an input that changes items after it has yielded them.
+    """Yield the items in tuples of `size`, with each item as it was when it was read.
 
-    An example is a generator that refills one list. Each chunk has its items as they were when
-    they were read.
+    This is for an input that changes items after it has yielded them, such as a generator that
+    refills one list.
     """
     log = UndoLog()
     while True:
@@ -559,10 +584,11 @@ def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[
 def submitter_of(
     fix: Callable[[Function], Fixed], function: Function, submit: Callable[..., T]
 ) -> Callable[..., T]:
-    """Return a function that submits calls of `function` as it is at the first of them.
+    """Return a function that submits calls of `function`, and pickles it only once.
 
-    Looking for changes before each call may take long, because a function may read large global
-    values.
+    `fix` pickles the function at the first call, and `submit` submits each call with that
+    pickle. Looking for changes before each call could take long, because a function may read
+    large global values.
     """
     fixed: dict[bool, Fixed] = {}  # with and without the arguments of a `partial`
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class LoopDisplay:
-    """Takes over the waits and the output of a lazy map."""
+    """Shows a progress bar and the tasks' output while a loop waits for a lazy map."""
 
     def __init__(
         self, connection: Connection, results: LazyMapIterator, bar: Bar | None

@@ -93,7 +93,7 @@ class MapFunction:
         return self.sent if self.changes is None else self.fixed(self.sent)
 
     def definition_of(self, function: Function) -> Definition:
-        """Return the definition of `sent`, or of a function that stands for it."""
+        """Pickle the map's function, or a wrapper of it, with the changes to modules."""
         mode = self.mode
         if mode.engine_state and self.changes is None:
             mode = mode._replace(module_changes=False)  # so the linter warns of changes
@@ -120,7 +120,7 @@ class MapFunction:
     def fixed(self, function: Function) -> Fixed:
         """Pickle a function as it is now, so that several submissions can use that one state.
 
-        This is `Connection.fixed` with the mode and the module changes of this map.
+        The pickle includes the changes to the user's modules that this map sends.
         """
         if not isinstance(function, Fixed):
             definition = self.definition_of(function)

@@ -57,7 +57,7 @@ def check_iterable(sequences: Sequence[object]) -> None:
 
 
 def check_sequences(method: str, sequences: Sequence[object]) -> None:
-    """Check that a map has sequences; see `check_iterable`."""
+    """Raise ValueError if a map has no sequences, and TypeError if one is not iterable."""
     if not sequences:
         raise ValueError(f"{method} needs at least one sequence")
     check_iterable(sequences)
@@ -114,7 +114,11 @@ def chunks_of_columns(
 
 
 def chunk_call(kind: int, columns: tuple[object, ...], return_exceptions: bool) -> Call:  # noqa: FBT001
-    """Return one call for several items, each of which would be a call of this kind."""
+    """Return one call that runs the function for several items, which form a chunk.
+
+    `columns` has one sequence for each argument of the function. `kind` is how a single item
+    would be called: `PLAIN`, or `BOUND` if the function also gets the engine's namespace.
+    """
     kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}
     return BOUND_CHUNK if kind == BOUND else CHUNK, columns, kwargs
 
@@ -206,6 +210,9 @@ def items_named(depth: int, number_of: Callable[[int, int], int]) -> Iterator[No
 
 
 def numbering_items(chunksize: int, first: int = 0) -> AbstractContextManager[None]:
-    """Return `items_named` for calls of `chunksize` items each, numbered from `first` on."""
+    """Return a context in which a pickling error names the map's item that has caused it.
+
+    Each call in the block has `chunksize` items, and the first item has the number `first`.
+    """
     depth = 2 if chunksize == 1 else 3
     return items_named(depth, lambda call, place: first + call * chunksize + place % chunksize)

@@ -96,7 +96,10 @@ def tell_of_repeats(of_map: MapFunction, function: Fixed, columns: Sequence[Any]
 def watching_copies(
     of_map: MapFunction, sequences: Sequence[Any], submit: Callable[..., Submission]
 ) -> Callable[..., Submission]:
-    """Return ``submit(function, *calls)`` for a lazy map, with notices of costly copies."""
+    """Wrap a lazy map's `submit`, to tell the user if copying the items' data is costly.
+
+    The wrapper is called like the original: ``submit(function, *calls)``.
+    """
     connection, copy_time = of_map.connection, CopyTime(BUSY_SHARE)
     is_first = True
 
@@ -190,7 +193,11 @@ class _Plan(Sharing):
         return self._with_source(source, shared), [self._numbers]
 
     def _carried(self) -> Passed:
-        """Send all items with the function, so that one copy has all their references."""
+        """Send all items once, together with the function, so that tasks need only an index.
+
+        Objects that several items refer to then stay shared. If that would take more memory, or
+        an item cannot be pickled, the items are sent one by one after all.
+        """
         survey = self._read(self._columns)
         if not survey.is_complete:
             return self._as_they_are()  # then an error names its item
@@ -254,7 +261,7 @@ class _Plan(Sharing):
 
     @property
     def _count_min(self) -> int:
-        """A value that occurs so often is cheaper to send to every host than with its items."""
+        """How many items must share a value before it is cheaper to send it once per host."""
         return max(len(self._hosts) + 1, COUNT_MIN)
 
     @property
@@ -273,10 +280,10 @@ class _Plan(Sharing):
         return self._definitions.comparison()
 
     def _share_deeper_parts(self, shared: SharedPickles) -> bool:
-        """Return whether the items share so much data that each engine should get them all.
+        """Return whether the items share so much nested data that each engine should get all.
 
-        The data in question lies deeper than the values in `shared`, as in attributes. The
-        estimate compares the first item with the last.
+        `shared` has the values that are already sent only once. This looks for shared data that
+        lies deeper, as in attributes. It estimates by comparing the first item with the last.
         """
         if len(self._numbers) < COUNT_MIN:
             return False
@@ -288,10 +295,10 @@ class _Plan(Sharing):
         return common_bytes > max(extra_bytes, SMALL_BYTES_MAX)
 
     def _forks_should_copy(self, shared: SharedPickles, rows: Iterable[Row]) -> bool:
-        """Return whether forks should copy their inherited items, instead of being sent them.
+        """Return whether forked workers should copy the items from the memory they inherited.
 
-        That is faster only for large items, and right only if they share nothing with the
-        function.
+        The alternative is to pickle and send the items. Copying is faster only for large items,
+        and correct only if they share no objects with the function.
         """
         copied_generators.clear()
         sample = with_placeholders(self._sample, shared.placeholders, {}, shared.depth)
@@ -304,9 +311,10 @@ class _Plan(Sharing):
         return is_large and not self._overlaps_function(rows)
 
     def _history_needs_whole(self, shared: SharedPickles, rows: list[Row]) -> bool:
-        """Return whether each item must bring its shared values, so that `resubmit` works.
+        """Return whether each item must carry its own copy of the values that items share.
 
-        The history has a lower limit for a function with its data than for a map's items.
+        Otherwise those values travel once, with the function. But the history keeps a function
+        only up to a lower size than a map's items, and `resubmit` fails if it was not kept.
         """
         if self._heritage or not self._copies:
             return False

@@ -102,7 +102,11 @@ def _bytes_of(item: object) -> int:
 def _tree(
     f: object, items: list[ResultValue], engine_count: int, submit: Submit
 ) -> list[ResultValue]:
-    """Return one result for each series of neighbours that are on the same host."""
+    """Submit reductions, and return one result for each series of items on the same host.
+
+    The items may be results that lie on the engines' hosts. Combining adjacent ones there first
+    avoids transfers between hosts.
+    """
     share = min(max(3 * len(items) // (2 * engine_count), FAN_IN), FAN_IN_MAX)
     partials: list[ResultValue] = []
     for host, series in itertools.groupby(items, _host_of):
@@ -134,7 +138,10 @@ def _combined(
     engine_count: int,
     reduce_each: Callable[[Runs], list[ResultValue]],
 ) -> list[T]:
-    """Return a few items with the same overall result."""
+    """Reduce groups of adjacent items with `f` on the engines, until only a few are left.
+
+    `reduce_each` gets a list of pairs of `f` and a group, and returns a result for each.
+    """
     while len(items) > REDUCED_LOCALLY_MAX:
         count = max(1, min(engine_count, len(items) // 2))
         size = -(-len(items) // count)

@@ -25,7 +25,7 @@ _ALL_INDICES = range(sys.maxsize)
 
 
 class Streams:
-    """A seed, and the indices of the streams that a view derives from it.
+    """The seed of a view, and the index of the random stream that each call derives from it.
 
     Attributes
     ----------
@@ -49,17 +49,20 @@ class Streams:
         return *sequences, self.indices, itertools.repeat(self.seed)
 
     def seeded(self, call: Call, index: object) -> Call:
-        """Return a call with the stream of this index; a chunk takes one for each item."""
+        """Return the call with the seed and the `index` of its random stream appended.
+
+        For a chunk of a map, `index` has one index for each item.
+        """
         kind, args, kwargs = call
         return kind | SEEDED, (*args, index, self.seed), kwargs
 
     def seeded_by_last(self, call: Call) -> Call:
-        """The same as `seeded`, for a call whose last argument is the index."""
+        """Return the call with the seed appended; its last argument is its stream's index."""
         kind, args, kwargs = call
         return kind | SEEDED, (*args, self.seed), kwargs
 
     def seeded_next(self, call: Call) -> Call:
-        """Return a single call with the next stream."""
+        """Return a single call with the seed and the index of the next unused random stream."""
         return self.seeded(call, next(self.calls))
 
     def recorded(self, options: TaskOptions | None) -> TaskOptions:
@@ -81,7 +84,7 @@ class Streams:
 
 
 def streams_of(seed: object) -> Streams | None:
-    """Return the streams for a value of the option ``seed``."""
+    """Return the random streams for the option ``seed``, or None if that is None."""
     return seed if seed is None or isinstance(seed, Streams) else Streams(seed)
 
 

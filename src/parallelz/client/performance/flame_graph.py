@@ -34,7 +34,7 @@ ON_CLICK = f'onclick="{html.escape(ZOOM)}"'
 
 @dataclass
 class Node:
-    """A function that was called from the same functions each time."""
+    """A box of the flame graph: a function, reached through one particular chain of callers."""
 
     name: str
     place: str

@@ -24,7 +24,7 @@ Samples = Mapping[str, float]
 
 
 def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> str:
-    """Return the metrics of a cluster.
+    """Return the metrics of a cluster, in the text format of Prometheus.
 
     Parameters
     ----------

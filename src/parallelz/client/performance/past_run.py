@@ -62,9 +62,10 @@ class Presence(NamedTuple):
 
 
 def presence_of(change: EngineChange | None, first_task_s: float) -> Presence:
-    """Return the presence of an engine from its latest change and the start of its first task.
+    """Return when an engine joined and left the cluster, as far as the history shows that.
 
-    The history keeps only that change. So an engine that has left counts from its first task.
+    The history keeps only the engine's latest `change`: that it joined, or that it left. In the
+    second case, the engine counts as present from `first_task_s`, the start of its first task.
     """
     if change is None:
         return Presence()
@@ -163,7 +164,10 @@ def _items(record: Record) -> list[Row]:
 
 
 def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> PastRun:
-    """Return a run from records with `KEYS`, and from when its engines joined or left."""
+    """Collect the history's records of tasks into the data for a report or trace.
+
+    The records need the fields in `KEYS`. `changes` say when the engines joined or left.
+    """
     tasks: list[PastTask] = []
     failed: list[Record] = []
     counts: Counter[str] = Counter()
@@ -193,7 +197,10 @@ def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> P
 
 
 def _tasks(record: Record, items: Iterable[Row]) -> Iterator[PastTask]:
-    """Yield those tasks of a record that ran; see `store.interface.Page`."""
+    """Yield a `PastTask` for each task of a history record that has started and ended.
+
+    One record may describe many tasks of a map. `items` has the id, times and sizes of each.
+    """
     options = options_from(record)
     needs: tuple[TaskId, ...] = ()
     if options is not None:

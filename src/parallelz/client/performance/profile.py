@@ -120,7 +120,7 @@ class Profile:
 
 
 def profile_now(connection: Connection, targets: Targets, seconds: float) -> Profile:
-    """Sample engines; see `Client.profile`."""
+    """Sample the stacks of engines for some seconds, and return where they spent the time."""
     if not seconds > 0:
         raise ValueError(f"seconds must be more than 0, not {seconds!r}")
     found = request_stacks(connection, resolve_to_list(connection, targets), seconds)
@@ -128,7 +128,11 @@ def profile_now(connection: Connection, targets: Targets, seconds: float) -> Pro
 
 
 def _whole(stacks: Stacks, seconds: float) -> Stacks:
-    """Credit the whole time to the one stack of an engine that could not answer."""
+    """Attribute the whole profiling time to the one stack of an engine that gave no samples.
+
+    If an engine does not answer, its supervisor takes a single snapshot of its stack instead.
+    Other profiles are returned unchanged.
+    """
     if stacks.span_s or not stacks.stacks:
         return stacks
     frames, (stack, *_) = stacks.frames, stacks.stacks

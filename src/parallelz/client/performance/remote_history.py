@@ -25,7 +25,7 @@ class RemoteHistory:
         self._connection = connection
 
     def runs(self) -> list[RecordedRun]:
-        """Return the runs of the cluster, the latest first."""
+        """Return the recorded runs, one for each start of the cluster, the latest first."""
         return [RecordedRun(*row) for row in ask_recorder(self._connection, "runs", {})]
 
     def engine_changes(self, run: int | None = None) -> list[EngineChange]:
@@ -59,13 +59,17 @@ class RemoteHistory:
         run: int | None,
         rest: Span | None,
     ) -> Page:
-        """Return some records of a query; see `Store.page`."""
+        """Return one page of the history's records that match a query.
+
+        `keys` selects the fields, and `run` one life of the cluster. `rest` says where to
+        continue after the previous page, or is None for the first page. See `Store.page`.
+        """
         asked = {"query": query, "keys": keys, "run": run, "rest": rest}
         return cast("Page", ask_recorder(self._connection, "page", asked))
 
 
 class RemoteEndedTasks:
-    """Reads each task of a run once, after its end; see `store.sqlite.reader.EndedTasks`."""
+    """Polls the history for the tasks that have ended, and returns each of them only once."""
 
     def __init__(
         self, history: RemoteHistory, run: RecordedRun, columns: Sequence[str], count_max: int

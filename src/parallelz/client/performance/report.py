@@ -67,7 +67,10 @@ def write_report(
     *,
     is_own: bool = False,
 ) -> Path:
-    """Write the report about a run to a file, and return its path; see `report_about`."""
+    """Write an HTML report about past tasks to a file, and return its path.
+
+    `report_about` describes `engines` and `is_own`.
+    """
     file = file_for(path, "report", ".html", ".htm")
     page = report_about(run, engines, is_own=is_own)
     file.write_text(page, encoding="utf-8", errors="backslashreplace")

@@ -79,7 +79,7 @@ class Sampler:
         return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
 
     def sample(self, timeout_s: float) -> Moment | None:
-        """Take a new sample, or return None; see `OverviewPoller.poll`."""
+        """Ask the controller for its state; return None if it does not answer in time."""
         asked_s = time.monotonic()
         overview = self._poller.poll(timeout_s)
         if overview is None:

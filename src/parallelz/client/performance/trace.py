@@ -35,7 +35,7 @@ def write_trace(run: PastRun, path: str | os.PathLike[str]) -> Path:
 
 
 def trace_of(run: PastRun) -> str:
-    """Return the trace of a run."""
+    """Return the JSON text of a trace, which shows when each task ran on which engine."""
     return "".join(_pieces(run))
 
 

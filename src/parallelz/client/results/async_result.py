@@ -210,7 +210,11 @@ class AsyncResult(Future[R]):
         return len(self._places) if self._submission is None else self._submission.count
 
     def _notable_places(self) -> Iterable[tuple[int, TaskRef]]:
-        """Return the tasks that may have failed, with their numbers."""
+        """Return the tasks that may have failed, each with its index in this result.
+
+        Tasks that are known to have simply succeeded may be left out, which saves time in large
+        maps.
+        """
         submission = self._submission
         if submission is None:
             return enumerate(self._places)
@@ -233,7 +237,7 @@ class AsyncResult(Future[R]):
         return self._is_done()
 
     def _is_done(self) -> bool:
-        """Return the same, as far as this client knows without a query."""
+        """Return whether all tasks have ended, as far as this client knows without a query."""
         if self._submission is not None:
             return not self._submission.pending_count
         return all(submission.has_ended(index) for submission, index in self._places)
@@ -252,7 +256,7 @@ class AsyncResult(Future[R]):
         return self._done_count()
 
     def _done_count(self) -> int:
-        """Return the same, as far as this client knows without a query."""
+        """Return how many tasks have ended, as far as this client knows without a query."""
         if self._submission is not None:
             return self._submission.count - self._submission.pending_count
         return sum(submission.has_ended(index) for submission, index in self._places)
@@ -715,9 +719,9 @@ class AsyncResult(Future[R]):
     def _when_done(
         self, function: Callable[[], object], *, or_at_end: bool = False
     ) -> Callable[[], object]:
-        """Call `function` when every task has ended, or else when nothing can arrive.
+        """Call `function` when all tasks have ended; return a function that cancels this.
 
-        Return a function that removes the callback.
+        With `or_at_end`, also call it if the connection ends first.
         """
         pump = self._connection.pump if or_at_end else None
         return CallWhenDone(self._submissions(), self.ready, function, pump).give_up
@@ -852,7 +856,7 @@ class AsyncResult(Future[R]):
         return [metadata_of(ledger, submission, index) for submission, index in self._places]
 
     def _known(self, key: str) -> ResultValue:
-        """Return one entry of the metadata, or a list of them for several tasks."""
+        """Return the metadata entry `key` of the task, or a list of them for several tasks."""
         values = [metadata[key] for metadata in self._all_metadata()]
         return values[0] if self._is_single else values
 
@@ -1082,7 +1086,12 @@ class AsyncResult(Future[R]):
         return call.refer_to(self._places, how)
 
     def _goes_by_value(self, call: arguments.OpenCall) -> bool:
-        """Return whether a call gets the value from this process, or raises the error."""
+        """Return whether to pickle this result's value into a call that has it as an argument.
+
+        Otherwise the call refers to the tasks, and its engine gets the value from the cluster.
+        For a direct call, this waits for the result, and also returns True if that has failed,
+        so that the call raises the error.
+        """
         if call.is_direct:
             self.wait()
         if not self.ready() or self._count_failures():
@@ -1123,11 +1132,14 @@ class AsyncResult(Future[R]):
         return False
 
     def _regrouped(self, places: list[TaskRef], *, is_single: bool) -> AsyncResult:
-        """Return a result for these tasks that learns of their ends in the same way."""
+        """Return a new result for some of the tasks, which waits for them as this one does.
+
+        A subclass that must poll the database returns an instance of a class that does so, too.
+        """
         return AsyncResult(self._connection, places, self._name, is_single=is_single)
 
     def _composed(self, values: list[object]) -> object:
-        """Return the result that consists of these values of the tasks."""
+        """Combine the values of all tasks into what `get` returns; here that is their list."""
         return values
 
     def _value_at(self, index: int) -> object:
@@ -1135,7 +1147,7 @@ class AsyncResult(Future[R]):
         return self._value(index)
 
     def _items_of(self, number: int) -> Iterable[ResultValue]:
-        """Return what iteration yields for a task."""
+        """Return the values that the task at index `number` contributes to an iteration."""
         return (self._value_or_raise(number),)
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
@@ -1144,14 +1156,21 @@ class AsyncResult(Future[R]):
         return CompositeError(message, [failure.error for failure in failures])
 
     def _failed_items(self, number: int) -> range | None:
-        """Return the items of a map that the failure of a task concerns; None: it is no map."""
+        """Return the indices of the map's items that failed with the task at index `number`.
+
+        Return None if this result is not that of a map.
+        """
         return None
 
     def _detached(self) -> DetachedResult:
-        """Return the object that replaces it in a pickle."""
+        """Return the `DetachedResult`, with only ids and no values, that is pickled instead."""
         shape: Shape = "single" if self._is_single else "list"
         return DetachedResult(tuple(self.msg_ids), self._name, shape)
 
     def _input_form(self) -> How | None:
-        """Return how an engine builds the value from the tasks' results; None if it cannot."""
+        """Return how an engine must combine the tasks' results if this is a task's argument.
+
+        For example, "list" means a list of them. None means that only the client can build the
+        value.
+        """
         return "single" if self._is_single else "list"

@@ -56,7 +56,11 @@ async def stream(
     *,
     is_ordered: bool,
 ) -> AsyncIterator[Any]:
-    """Yield the items of each task as soon as it has ended, and those before it if ordered."""
+    """Yield the results of tasks asynchronously, as soon as each task has ended.
+
+    `items_of` returns the values of the task at an index of `places`. If `is_ordered`, a task's
+    values also wait for those of all earlier tasks.
+    """
     alarm = Alarm(connection)
     with (
         noted_ends(() if is_ordered else places) as ended,  # first: before the alarm rings

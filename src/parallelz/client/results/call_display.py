@@ -74,9 +74,10 @@ def ends_quietly(connection: Connection, call: Submission | None) -> bool:
 
 
 class News:
-    """Reads the output and the failures of tasks, each once. It outlasts a `CallDisplay`.
+    """Shows the new output of a result's tasks, and counts their failures, each only once.
 
-    The parameter is that of `OutputEcho`.
+    It outlasts a `CallDisplay`, so a second wait repeats nothing. `is_only_copy` says that the
+    output cannot be fetched later; see `OutputEcho`.
 
     Attributes
     ----------
@@ -137,7 +138,9 @@ class News:
 
 
 class CallDisplay:
-    """Shows `News` during the waits in a ``with`` block, and the rest at its end.
+    """Shows tasks' output, their first failure and a progress bar while the user waits.
+
+    It is updated during the waits in a ``with`` block, and shows the rest at the block's end.
 
     Parameters
     ----------

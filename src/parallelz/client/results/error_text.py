@@ -86,7 +86,7 @@ def _lines_of(group: Sequence[_FailedCall]) -> Iterator[str]:
 
 
 def _where(group: Sequence[_FailedCall]) -> str:
-    """Return a phrase such as `` for items 1, 3 on engine 0``."""
+    """Return where calls have failed, as a phrase such as `` for items 1, 3 on engine 0``."""
     items = [each.items for each in group if each.items]
     ids = sorted({each.engine_id for each in group if each.engine_id is not None})
     engines = [range(each, each + 1) for each in ids]
@@ -98,7 +98,7 @@ def _where(group: Sequence[_FailedCall]) -> str:
 
 
 def _without_libraries(text: str) -> str:
-    """Replace each run of frames in installed packages by one line."""
+    """Shorten a traceback: replace consecutive frames in installed packages by one line."""
     parts = []
     pieces = filter(None, _FRAME.split(text))
     for is_library, run in itertools.groupby(pieces, _is_library_frame):

@@ -23,9 +23,10 @@ RETURN_EXCEPTIONS_NOTE = "To let a map go on after an error, pass return_excepti
 def failure_rows(
     tasks: Numbered, items_of: Callable[[int], range | None]
 ) -> list[dict[str, object]]:
-    """Return a row for each cause, with its items, its engines and its first error.
+    """Return a table row for each cause of failure, with its items, engines and first error.
 
-    An aborted task is no failure. `items_of` returns the items of a map that a task concerns.
+    An aborted task is no failure. `items_of` takes the number of a task, and returns the
+    indices of the map's items that have failed with it.
     """
     failures = []
     for number, (submission, index) in tasks:
@@ -66,13 +67,20 @@ def numbers_text(numbers: Iterable[range]) -> str:
 
 
 def failed_items(answer: Answer | None, first: int, count: int) -> range:
-    """Return the items that the failure of a task concerns, given those that the task has."""
+    """Return the indices of the map's items that a failed task's error concerns.
+
+    The task had `count` items, starting at index `first`. If its `answer` says which of them
+    raised the error, return only that one.
+    """
     item = answer.error.item if count > 1 and answer and answer.error else -1
     return range(first, first + count) if item < 0 else range(first + item, first + item + 1)
 
 
 class _Note(str):
-    """A note of an error that keeps its facts. Only its text is pickled."""
+    """An exception note that remembers which items of a map it is about.
+
+    Only its text is pickled.
+    """
 
     items: range | None = None  # that the error concerns; None: it shows their arguments
 
@@ -89,7 +97,11 @@ def note_on(items: range) -> str:
 
 
 def notes_on(items: range, answer: Answer | None) -> list[str]:
-    """Return that note, and one that shows the item if its engine has described it."""
+    """Return the notes for the error of a map: which items failed, and with what arguments.
+
+    The second note exists only if a single item failed, and its engine has described it in
+    `answer`.
+    """
     arguments = answer.error.arguments if answer and answer.error and len(items) == 1 else ""
     return [note_on(items), *([item_note(items[0], arguments)] if arguments else [])]
 
@@ -109,7 +121,7 @@ def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> No
 
 
 def is_item_note(note: str) -> bool:
-    """Return whether a note comes from `item_note`."""
+    """Return whether an exception note is the one that shows the arguments of a map's item."""
     return isinstance(note, _Note) and note.items is None
 
 
@@ -122,7 +134,11 @@ def failure_line(function: str, items: range | None, answer: Answer) -> str:
 def error_line(
     function: str, items: range | None, error: ErrorInfo, engine_id: int = -1
 ) -> str:
-    """Return the `failure_line` for an error; -1: its engine is not known."""
+    """Return a line that says where a function failed and why, while other tasks continue.
+
+    `items` are the indices of the map's items that failed, if it is a map. An `engine_id` of -1
+    means that the engine is not known.
+    """
     where = "" if engine_id < 0 else f" on engine {engine_id}"
     if items is not None:
         where = f" for item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
@@ -133,7 +149,7 @@ def error_line(
 
 
 def items_in(note: str) -> range | None:
-    """Return the items that a note of `note_on` names; None for any other note."""
+    """Return the indices of the failed items that an exception note names, or else None."""
     return note.items if isinstance(note, _Note) else None
 
 

@@ -71,10 +71,11 @@ def may_run_elsewhere(connection: Connection) -> bool:
 
 
 def is_better_as_input(connection: Connection, tasks: Numbered) -> bool:
-    """Return whether finished tasks should be inputs of a call, and not be copied into it.
+    """Return whether a new task should get these results from the cluster, not in its call.
 
-    That is so on other hosts, and for large parts of a running map: it would produce further
-    parts faster than they are copied, while their consumers are not even submitted.
+    That is better if they are on other hosts. It is also better for large results of a map that
+    is still running, because the map would produce more of them faster than this process can
+    copy them into new calls.
     """
     return any(
         (connection.held and held_among([(number, place)]))
@@ -91,7 +92,11 @@ def buffer_bytes(place: TaskRef) -> int:
 
 
 def is_as_sent(values: dict[int, object] | None, slices: SliceValues | None) -> bool:
-    """Return whether the program cannot have changed the values that it has read."""
+    """Return whether the results that the program has read must still equal their pickles.
+
+    That is so if all are immutable, such as strings and read-only arrays. `values` has the
+    results that were unpickled one by one, and `slices` those that were unpickled in bulk.
+    """
     if slices is not None and slices.has_loaded:
         return False
     return all(map(is_read_only, (values or {}).values()))
@@ -104,7 +109,10 @@ def is_read_only(value: object) -> bool:
 
 
 def warn_of_download(tasks: Numbered, why: str) -> None:
-    """Warn if kept results must come here although the program has not asked for them."""
+    """Warn if results with ``keep=True`` must be copied here only to be sent on to tasks.
+
+    `why` completes the message.
+    """
     if any(held.is_kept and not held.is_settled for _, held in held_among(tasks)):
         warn_user(
             f"results with keep=True are copied to this process and back, because {why}",
@@ -127,7 +135,10 @@ def warn_unless_here(connection: Connection, place: TaskRef) -> None:
 
 
 def whereabouts(connection: Connection, tasks: Numbered) -> str:
-    """Return a phrase such as ``", 40 MB on n1"``; "" if all values are here."""
+    """Return where results are if they have stayed on other hosts, such as ", 40 MB on n1".
+
+    Return "" if all values are in this process.
+    """
     found = held_among(tasks) if connection.held else []
     away = [(answer, held) for answer, held in found if not held.is_settled]
     if not away:

@@ -40,7 +40,11 @@ class AsyncJoinedResult(AsyncResult):
         return DetachedResult(tuple(self.msg_ids), self._name, "joined", dist=self._dist)
 
     def _items_of(self, number: int) -> Iterable[ResultValue]:
-        """Return everything at the end, because the items may be interleaved across parts."""
+        """Return all items for the last task, and none for the others.
+
+        No item is yielded earlier, because the items may be interleaved across the engines'
+        parts.
+        """
         return self if number == len(self) - 1 else ()
 
     def _part(self, index: int) -> Iterable[ResultValue]:

@@ -73,7 +73,7 @@ class MapOptions(TypedDict):
 
 
 class ItemOf:
-    """One item of a chunk, as an argument."""
+    """Refers to one result inside a map's chunk, so that it can be another task's argument."""
 
     def __init__(self, chunk: AsyncResult, place: int) -> None:
         self._chunk, self._place = chunk, place
@@ -96,11 +96,19 @@ class ResultIterator(Iterator[ResultValue]):
 
     @abstractmethod
     def _as_arguments(self) -> Iterable[object]:
-        """Return the remaining items for other tasks; see `AsyncMapResult.as_arguments`."""
+        """Return the remaining results in a form that another map can take as its items.
+
+        Where possible, these are `AsyncResult` objects, so the values need not come to this
+        process first.
+        """
 
 
 class _KeptItems(ResultIterator):
-    """An iterator over a kept map, whose items stay on their hosts if another map reads it."""
+    """Iterates over a map with ``keep=True``.
+
+    If another map reads this iterator, the values stay on their hosts, and do not come to this
+    process.
+    """
 
     def __init__(self, result: AsyncMapResult, values: Iterator[object]) -> None:
         self._result: AsyncMapResult | None = result  # None: `_items` has the arguments
@@ -245,16 +253,21 @@ class AsyncMapResult(AsyncResult[list[R]]):
         )
 
     def _get_once(self, *, has_bar: bool = False) -> ResultValue:
-        """As `get_or_cancel`, for a caller that drops this object afterwards."""
+        """Wait for the results and return them; cancel the tasks if the wait is interrupted.
+
+        The caller must drop this object afterwards, because large pickles are freed once they
+        are loaded. `has_bar` shows a progress bar.
+        """
         self._sliced.is_only_reader = True
         display = CallDisplay(self, News(self), has_bar=True) if has_bar else None
         return self._get_or_cancel(display=display)
 
     def _get_as_loop(self, *, has_bar: bool, label: str = "") -> list[R]:
-        """As `get`, but show all output as it is, and raise the first error at once.
+        """Return the results as a plain loop would: show all output, and raise the first error.
 
-        Arrays are writable. Each is copied when it arrives, and its original is freed. After an
-        exception, call `_take_finished`.
+        The error is raised at once, without waiting for other tasks. After it, call
+        `_take_finished`. Arrays are writable: each is copied when it arrives, and its original
+        is freed.
         """
         self._sliced.is_only_reader = self._sliced.has_writable_arrays = True
         news = News(self, is_only_copy=True)
@@ -452,14 +465,22 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return self._sliced.has_loaded and self._sliced.around(number) is not None
 
     def _has_large_items(self, number: int) -> bool:
-        """Wait for a chunk; return whether it is cheap to unpickle it for each of its items."""
+        """Wait for the task at index `number`; return whether its items are large on average.
+
+        Large items are buffers outside the pickle, so it is cheap to unpickle the whole chunk
+        once for each of them.
+        """
         assert self._chunk_lengths is not None
         submission, index = place = self._places[number]
         self._wait_until(partial(submission.has_ended, index))
         return buffer_bytes(place) >= self._chunk_lengths[number] * INLINE_BYTES_MAX
 
     def _arguments_of(self, number: int, part: AsyncResult) -> Iterable[object]:
-        """Return the items of a task as results, unless the program may have changed them."""
+        """Return the items of the task at index `number`, as arguments for another map.
+
+        They refer to `part`, the task's `AsyncResult`. But if the program has read the values
+        and may have changed them, return those values.
+        """
         is_changed = self._may_have_changed(number)
         if self._chunk_lengths is None:
             return [self._value(number) if is_changed else part]
@@ -468,7 +489,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return [ItemOf(part, at) for at in range(self._chunk_lengths[number])]
 
     def _ended_arguments(self, number: int, part: AsyncResult) -> Iterable[object]:
-        """Return the arguments after the end of a task, which decides what they are."""
+        """Wait for the task at index `number`, and return its items as another map's arguments.
+
+        A result that is large or on another host is passed as a reference to `part`, the task's
+        `AsyncResult`. Any other is passed as its value.
+        """
         part.wait()
         tasks = [(number, place := self._places[number])]
         if self._chunk_lengths is None:
@@ -534,9 +559,9 @@ class AsyncMapResult(AsyncResult[list[R]]):
 
 
 def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object], ...]:
-    """Return the sequences of a map; see `AsyncMapResult.as_arguments` for maps among them.
+    """Return a map's input sequences, with the results of other maps as references to tasks.
 
-    The results of those maps then need not come here first.
+    The values of those maps then need not come to this process first.
     """
     return tuple(map(_as_arguments, sequences))
 
@@ -579,7 +604,11 @@ def _warn_if_kept(result: AsyncResult, why: str) -> None:
 
 
 class _Released(itertools.chain[T]):
-    """An iterator of our own class, which maps therefore know to be passive."""
+    """An iterator over items that are already in memory.
+
+    It has a class of its own, so that maps can tell that reading it runs none of the user's
+    code.
+    """
 
 
 def _released(items: Iterable[T]) -> Iterator[T]:
@@ -589,6 +618,6 @@ def _released(items: Iterable[T]) -> Iterator[T]:
 
 
 def has_results(items: Iterable[object]) -> bool:
-    """Return whether a list or tuple has results among its items."""
+    """Return whether `items` is a list or tuple that contains results of other tasks."""
     kinds = set(map(type, items)) if isinstance(items, list | tuple) else ()
     return any(issubclass(kind, AsyncResult | ItemOf) for kind in kinds)

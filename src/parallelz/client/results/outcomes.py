@@ -130,7 +130,11 @@ def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str =
 
 
 def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Failed | None:
-    """Return the error of a failed result among the arguments, if the task never ran for it."""
+    """Return the failure of an argument, if a task did not run because that had failed.
+
+    Such an argument is the `AsyncResult` of another task. Return None if there is no such
+    failure.
+    """
     for hold in submission.failed_inputs(index):
         failed = outcome_of(ledger, hold.submission, hold.index or 0)
         assert isinstance(failed, Failed)
@@ -142,7 +146,10 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the value of a task, or raise why it has none; see `outcome_of`."""
+    """Return the value of a task that has ended, or raise its error.
+
+    `method` is the name of the function for messages, and by default the task's own name.
+    """
 
     if submission.is_stored:
         from parallelz.serialize.stored.reading import own_classes
@@ -186,7 +193,11 @@ def _value_of(ledger: Ledger, submission: Submission, index: int, method: str) -
 
 
 def values_of(answer: SliceAnswer) -> list[object]:
-    """Return the values of all tasks in a slice, or [] if one of them needs `outcome_of`."""
+    """Unpickle the results of consecutive tasks that have arrived together in one answer.
+
+    Return [] if any of them needs special handling, as after an error. The caller must then use
+    `outcome_of` for each task.
+    """
     items = answer.items
     if isinstance(items, Numbers):
         return items.values
@@ -233,7 +244,7 @@ def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) ->
 
 
 def _where(ledger: Ledger, answer: Answer, method: str) -> dict[str, Any]:
-    """Return the keywords of `rebuild` that say where an error was raised."""
+    """Return where a task's error was raised: the engine, function, host and process id."""
     info = engine_of(ledger, answer.engine_id, answer.engine_uuid)
     host, pid = ("", 0) if info is None else (info.peer.host, info.peer.pid)
     engine = ledger.shown_id(answer.engine_id)
@@ -319,9 +330,10 @@ def moment(unix_s: float) -> datetime.datetime:
 
 
 def make_impossible(error: Exception) -> Exception:
-    """Make an error an `ImpossibleDependency` too, if its class allows that; return it.
+    """Make an error also an instance of `ImpossibleDependency` if possible, and return it.
 
-    It stays the error of the failed result, so that the cause is seen.
+    A task that did not run because its argument had failed raises that argument's error. This
+    way, the user sees the real cause, and can catch it by either class.
     """
     if not isinstance(error, ImpossibleDependency):
         with contextlib.suppress(Exception):  # the user's class is final, or its own code fails
@@ -347,7 +359,7 @@ def _rebuild(make: Callable[..., Exception], args: tuple[object, ...]) -> Except
 
 
 class ResultRegistry(MutableMapping[str, object]):
-    """Looks tasks up in the ledger of their client.
+    """The mapping behind `Client.results` and `Client.metadata`, with task ids as its keys.
 
     It keeps no result alive, so deleting an entry only hides it.
 

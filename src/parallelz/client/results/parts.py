@@ -30,7 +30,10 @@ def check_dist(dist: str) -> None:
 
 
 def join(parts: Sequence[object], dist: str = "b") -> object:
-    """Join the parts from `partition`: arrays, frames and tables to one, sequences to a list.
+    """Join the parts into which a sequence was divided, in the original order of the items.
+
+    `dist` says how it was divided: "b" into consecutive blocks, "r" round-robin. Arrays, data
+    frames and tables are joined to one of their kind, and other sequences to a list.
 
     Anything else (as after a scatter with ``flatten``) is returned as a list of the parts. So
     are bytes and strings, which are often single values.
@@ -118,7 +121,7 @@ class Kind(NamedTuple):
 
 
 def cut(sequence: Item, part: int | slice | list[int]) -> Item:
-    """Return an item or some of a sequence, always by position."""
+    """Return ``sequence[part]``, but always by position, also for the objects of pandas."""
     # Indexing in pandas may select by label, or select columns.
     positions: Item = getattr(sequence, "iloc", sequence)
     return positions[part]
@@ -137,7 +140,11 @@ def kind_of(candidate: object) -> Kind | None:
 
 
 def _dealt_order(parts: Sequence[Item]) -> list[int]:
-    """Return where the items of the sequence are in its joined parts, which were dealt out."""
+    """Return the indices that restore the original order after round-robin parts are joined.
+
+    For example, "abcde" is divided into "ace" and "bd", which join to "acebd". The indices are
+    then ``[0, 3, 1, 4, 2]``.
+    """
     ends = accumulate(map(len, parts), initial=0)
     return [*items_of(starmap(range, pairwise(ends)), "r")]
 

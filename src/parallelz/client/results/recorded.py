@@ -50,7 +50,7 @@ TASK_KEYS = (
 
 
 class RecordedTask(Submission):
-    """A task that was submitted elsewhere or earlier.
+    """A task that is known only from the history: one of another client or an earlier run.
 
     Attributes
     ----------
@@ -66,7 +66,10 @@ class RecordedTask(Submission):
 
     @classmethod
     def of(cls, record: Record) -> RecordedTask:
-        """Return the task of a record with `TASK_KEYS`, without its answer."""
+        """Create a task from its record in the history, which needs the fields in `TASK_KEYS`.
+
+        The task has no result yet; `look_up` fetches that.
+        """
         engine_id = record["engine_id"]
         is_direct = record["queue"] == "direct" and engine_id is not None
         task = cls(
@@ -114,7 +117,7 @@ def recorded_tasks(connection: Connection, task_ids: Sequence[TaskId]) -> list[R
 
 
 def look_up(connection: Connection, tasks: Sequence[RecordedTask]) -> bool:
-    """Add the answers of the tasks that have ended; return whether all have."""
+    """Fetch the results of finished tasks from the history; return whether all have ended."""
     by_id = {task.task_id(0): task for task in tasks}
     task_ids = list(by_id)
     is_all = True
@@ -258,7 +261,10 @@ class AsyncHubJoinedResult(AsyncHubResult, AsyncJoinedResult):
 def reattached(
     connection: Connection, places: list[TaskRef], detached: DetachedResult
 ) -> AsyncResult:
-    """Return a result for these tasks that combines them as the pickled one did."""
+    """Return a live result for a `DetachedResult`, given its tasks as `places`.
+
+    It combines the tasks' values as the original result did, for example as a map.
+    """
     tasks = connection, places, detached.name
     if detached.shape == "map":
         return AsyncHubMapResult(

@@ -16,7 +16,10 @@ TRIM_BYTES = 64 * 1024 * 1024
 
 
 class SliceValues:
-    """The values of those tasks of a submission that have succeeded in slices.
+    """Unpickles and keeps the results of a map that have arrived in slices.
+
+    A slice is a range of consecutive tasks that have succeeded, and whose results came in one
+    message.
 
     Parameters
     ----------
@@ -44,7 +47,11 @@ class SliceValues:
         return bool(self._values)
 
     def around(self, index: int) -> tuple[int, list[object]] | None:
-        """Return the first index and the values of the slice with this task, if any."""
+        """Return the values of the range of tasks whose results arrived with that of `index`.
+
+        The result is the index of the range's first task, and the list of values. Return None
+        if the task must be read on its own, for example because it has failed or has not ended.
+        """
         answer = None if self._answers is None else self._answers[index]
         if not isinstance(answer, SliceAnswer):
             return None
@@ -74,14 +81,18 @@ class SliceValues:
             find_malloc_trim()(0)
 
     def starting_at(self, index: int) -> list[object] | None:
-        """Return the values of the slice that begins with this task, if there is one."""
+        """Return the values of the tasks that arrived together, if `index` is the first one.
+
+        Otherwise return None.
+        """
         found = self.around(index)
         return found[1] if found is not None and found[0] == index else None
 
     def as_they_come(self, wait_until: Callable[[Callable[[], bool]], object]) -> list[object]:
-        """Wait for the tasks in order, and unpickle each slice while later ones run.
+        """Wait for the tasks in order, and unpickle their results while later tasks still run.
 
-        Return the values up to the first task that is in no slice, or fewer.
+        Return the values from the start of the map up to, at most, the first task that must be
+        read on its own, such as a failed one. `all` adds the rest.
         """
         submission, index = self._submission, 0
         first: list[object] = []

@@ -68,7 +68,10 @@ def time_left(until_s: float | None) -> float | None:
 
 
 def places_of(submission: Submission) -> Sequence[TaskRef]:
-    """Return the places of all tasks of a submission, of which there may be millions."""
+    """Return a pair ``(submission, index)`` for each task of a submission.
+
+    The sequence is lazy, because there may be millions of tasks.
+    """
     return _Places(submission)
 
 
@@ -179,7 +182,10 @@ def watching(
 
 @contextlib.contextmanager
 def noted_ends(places: Sequence[TaskRef]) -> Iterator[deque[int]]:
-    """Yield the numbers of the tasks that have ended; append those that end in the block."""
+    """Yield a deque that collects the index in `places` of each task that has ended.
+
+    It starts with the tasks that have ended already, and grows while the block runs.
+    """
     numbers = {place: number for number, place in enumerate(places)}
     ended: deque[int] = deque()
 
@@ -284,7 +290,11 @@ def note_cancellation(error: BaseException) -> None:
 
 
 def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], bool]:
-    """Return a function that checks whether all of these items are over, which they stay."""
+    """Return a function that checks whether `is_over` is true for all items.
+
+    Once it is true for an item, it must stay so, because each check continues where the last
+    one stopped.
+    """
     count = 0
 
     def is_done() -> bool:
@@ -333,7 +343,11 @@ def wait_for_ranks(
     *,
     raises: bool,
 ) -> None:
-    """Wait, but report the error of a rank early, because the others may wait for it."""
+    """Wait for tasks on MPI ranks, but report an error without waiting for all of them.
+
+    The other ranks may wait forever for the one that has failed. The error is raised if
+    `raises` is True, and is a warning otherwise.
+    """
     until_s = deadline_of(limit_of(timeout))
     wait("FIRST_EXCEPTION", time_left(until_s))
     left_s = time_left(until_s)

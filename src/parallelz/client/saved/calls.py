@@ -30,7 +30,7 @@ _decode_definition = msgspec.msgpack.Decoder(tuple[_Data, str, list[Digest]]).de
 
 
 def records_of(tasks: Sequence[PreparedTask]) -> Iterator[tuple[bytes, Stored]]:
-    """Yield the records for all items of a map."""
+    """Yield the keys and data under which the pickled calls of a saved map are stored."""
     shared = Deduplicator()
 
     def record(key: bytes, payload: Payload, *more: object) -> tuple[bytes, Stored]:
@@ -91,7 +91,10 @@ def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask
 
 
 def _records(saved: SavedMap, kind: str, names: Iterable[K]) -> dict[K, Stored]:
-    """Fetch records of one kind together."""
+    """Fetch stored calls, functions or shared data of a saved map, and return them by name.
+
+    `kind` is "call", "definition" or "blob". Raise NotRecorded if one is missing.
+    """
     keys = {name: key_of(kind, name) for name in names}
     found = saved.find_calls(keys.values())
     if len(found) < len(keys):

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Ask(Protocol):
-    """Runs requests on some host."""
+    """A function that runs a request on the host that has a saved map's files."""
 
     def __call__(self, request: Request[T], /) -> T:
         """Wait for the answer, and return it."""
@@ -36,7 +36,10 @@ def ask_here(request: Request[T]) -> T:
 
 
 def message_for(request: Request[T]) -> Callable[[int], AskSaved]:
-    """Return a request as `Connection.ask` takes it."""
+    """Return a function that builds the controller's message for a request on a saved map.
+
+    The function takes the request's id, as `Connection.ask` requires.
+    """
     return partial(AskSaved, data=msgspec.msgpack.encode(request))
 
 
@@ -53,7 +56,11 @@ def through(connection: Connection) -> Ask:
 def visiting(
     host: str | None, python: str | os.PathLike[str] | None, setup: str | None
 ) -> Iterator[Ask]:
-    """Yield a function that runs requests without a cluster: here, or after one login."""
+    """Yield a function that runs requests on saved maps without a cluster.
+
+    They run in this process if `host` is None, and otherwise on that host, through one SSH
+    login.
+    """
     from parallelz.transport.login.script import Site, refuse_without_host  # seldom needed
 
     if host is None:

@@ -61,7 +61,10 @@ class Provenance(msgspec.Struct):
 
 
 def record_of(connection: Connection, function: object) -> tuple[bytes, Stored]:
-    """Return the record with the provenance of a new map."""
+    """Return the key and the data that record which code and set-up a new saved map uses.
+
+    With them, a later program that completes the map can warn if its own code differs.
+    """
     names = _names_read_by(function)
     set_up = _set_up_of(connection, names)
     provenance = Provenance(connection.session_id, [*_code_of(function)], names, set_up)
@@ -71,7 +74,10 @@ def record_of(connection: Connection, function: object) -> tuple[bytes, Stored]:
 def differences(
     connection: Connection, saved: SavedMap, function: object, *, has_saved_steps: bool
 ) -> Iterator[str]:
-    """Yield a sentence for each difference, which says what the missing items use.
+    """Yield a sentence for each way in which this program differs from a saved map's.
+
+    The differences concern code, initializers and the engines' variables. Each sentence says
+    which version the items that are submitted again will use.
 
     Parameters
     ----------
@@ -138,7 +144,11 @@ def _unknown_differences(
 
 
 def _code_of(function: object) -> Iterator[_Code]:
-    """Yield the function; or if it has no name, such as a lambda, the code that it uses."""
+    """Yield digests of a function's code, under names that a later program can look up.
+
+    A function without such a name, like a lambda, is represented by the named functions and
+    classes that it uses.
+    """
     covered: set[int] = set()
     for each in _reached_by(function):
         if (
@@ -204,7 +214,11 @@ def _listed(labels: list[str]) -> str:
 
 
 def _set_up_of(connection: Connection, names: set[str] | None) -> dict[str, _SetUp]:
-    """Return the client's initializers, and those of these names that it has set; None: all."""
+    """Return digests of the client's initializers and of variables it has set on engines.
+
+    Only the variables in `names` are included, or all if that is None. The keys are labels for
+    messages.
+    """
     found = {}
     for function, call, _ in connection.initializers.origins():
         label = f"the initializer {name_of(function)}"

@@ -46,7 +46,7 @@ class SavedTask(RecordedTask):
     item: int = 0
 
     def read(self, saved: SavedMap) -> bool:
-        """Take the task's end from the files; return whether they have it."""
+        """Load the task's result or error from the saved map; return whether it was there."""
         found = saved.results.find(self.item, self.recorded_id)
         if found is not None:
             ended, frames = found
@@ -125,7 +125,10 @@ class SavedMapResult(AsyncMapResult):
 
 
 class SavedHubResult(AsyncHubResult, SavedMapResult):
-    """The result of a saved map whose items are tasks of this client or a `SavedTask`."""
+    """The result of a saved map that was looked up by name, or submitted again.
+
+    Its items are read from the map's files, unless this client runs them now.
+    """
 
     def __init__(self, connection: Connection, saved: SavedMap, places: list[TaskRef]) -> None:
         SavedMapResult.__init__(self, connection, saved, places)
@@ -153,12 +156,16 @@ class SavedHubResult(AsyncHubResult, SavedMapResult):
                 return
 
     def _read(self, tasks: Sequence[SavedTask]) -> list[SavedTask]:
-        """Take the ends that the files have now; return the other tasks."""
+        """Load the results and errors that the map's files have now; return the other tasks."""
         self._saved.results.refresh()
         return [task for task in tasks if not task.read(self._saved)]
 
     def _end_unsaved(self, tasks: Sequence[SavedTask], statuses: dict[TaskId, str]) -> None:
-        """End the tasks that the files will never have, because of a stop or a full disk."""
+        """End the tasks whose results will never be saved, as after a stop or on a full disk.
+
+        Take their results from the history if it has them. A task that the history does not
+        know either counts as lost after a short time.
+        """
         ended = [t for t in tasks if statuses.get(t.recorded_id, "pending") != "pending"]
         look_up(self._connection, ended)
         for task in tasks:

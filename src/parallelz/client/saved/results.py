@@ -28,7 +28,7 @@ from parallelz.store.saved_requests import PAGE_BYTES, Entry
 
 
 class _Page:
-    """Records of neighbouring items, which are fetched together."""
+    """The stored results of adjacent items of a saved map, which are fetched in one request."""
 
     def __init__(self, results: Results) -> None:
         self.results = results
@@ -37,7 +37,10 @@ class _Page:
         self._records: dict[Location, Stored | None] | None = None
 
     def first_of(self, copies: Sequence[Location]) -> Stored:
-        """Return the first of these records that is undamaged."""
+        """Return the first undamaged copy of a stored result; fetch the page if necessary.
+
+        Raise SerializationError if all `copies` are damaged.
+        """
         if self._records is None:
             with self.results.lock:
                 self.room_bytes = -1
@@ -49,7 +52,10 @@ class _Page:
 
 
 class _LazyFrames(Sequence[Frame]):
-    """The frames of a result. A pickle that the index lacks is the first of them."""
+    """The buffers of a saved result, which are fetched when they are first used.
+
+    If the map's index does not contain the pickle itself, that is the first buffer.
+    """
 
     def __init__(
         self, page: _Page, data: list[Location], frames: list[Location], frame_count: int
@@ -68,7 +74,7 @@ class _LazyFrames(Sequence[Frame]):
 
 
 class Results:
-    """The ends of the tasks of a map, as of the last `refresh`. Any thread may use it."""
+    """The results and errors that a saved map had at the last `refresh`. It is thread-safe."""
 
     def __init__(self, ask: Ask, folder: str, name: str) -> None:
         self.folder, self._name = folder, name
@@ -94,7 +100,11 @@ class Results:
         )
 
     def find(self, item: int, task_id: TaskId) -> tuple[TaskEnded, Sequence[Frame]] | None:
-        """Return the first whole result of an item, or else the failure of this task for it."""
+        """Return the saved outcome of a map's item with its buffers, or None if there is none.
+
+        Prefer the earliest undamaged result, from any task. If the item has no result, return
+        the error of the task `task_id`.
+        """
         ends = self._ends(result_key(item)) or [
             each for each in self._ends(failure_key(item)) if each[0].task_id == task_id
         ]
@@ -113,7 +123,10 @@ class Results:
         return {item for (item, _), is_whole in zip(ends, are_whole, strict=True) if is_whole}
 
     def fetch(self, locations: Sequence[Location]) -> list[Stored | None]:
-        """Return records, also after the end of the cluster if this host has the files."""
+        """Fetch the stored data at these locations; an entry is None if its data is damaged.
+
+        If the cluster has ended, read the files directly, provided that this host has them.
+        """
         try:
             return self._shelf.read(locations, self._meter)
         except (ClientClosed, ClusterError) as error:

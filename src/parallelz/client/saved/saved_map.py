@@ -19,7 +19,10 @@ _ATTEMPT = key_of("attempt")
 
 
 class SavedMap:
-    """The calls and results in a `folder` of the host that `ask` leads to."""
+    """The stored calls and results of a map with ``save_as``, on this host or another.
+
+    They are in `folder`, on the host where the function `ask` runs its requests.
+    """
 
     def __init__(self, ask: Ask, folder: str, about: About) -> None:
         self.ask, self.folder, self.about = ask, folder, about

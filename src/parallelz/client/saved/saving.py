@@ -136,7 +136,11 @@ def submit(
     tasks: dict[int, PreparedTask],
     options: TaskOptions | None,
 ) -> list[Submission]:
-    """Submit a task for each of these items; return when the cluster would not lose them."""
+    """Submit tasks for the items of a saved map; `tasks` has them by the items' indices.
+
+    Return only when the controller has confirmed the tasks, and their ids are saved with the
+    map.
+    """
     items, folder, common = list(tasks), saved.folder, with_trace(options) or TaskOptions()
     sent: list[tuple[Write, Request]] = []
 
@@ -173,7 +177,11 @@ def get_result(connection: Connection, ids: history.ResultIds) -> AsyncResult:
 
 
 def map_in(connection: Connection, jobs: object) -> SavedMap | None:
-    """Return the saved map that an argument for tasks stands for, if it does."""
+    """Return the saved map that `jobs` names, or None if `jobs` refers to ordinary tasks.
+
+    A saved map is given by its name or by its result object. Raise KeyError if it does not
+    exist.
+    """
     if isinstance(jobs, SavedMapResult):
         for each in _maps_named(connection, jobs.saved_as):
             if each.about.id == jobs._saved.about.id:  # the name may be another map's by now

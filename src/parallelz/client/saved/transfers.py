@@ -33,7 +33,7 @@ class Meter:
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Count the time of a block."""
+        """Add the duration of a ``with`` block to the time spent waiting for the transfer."""
         begin_s = time.monotonic()
         yield
         self._waited_s += time.monotonic() - begin_s
@@ -80,7 +80,10 @@ def _pages_of(locations: Iterable[Location]) -> Iterator[list[Range]]:
 
 
 class RemoteShelf:
-    """One shelf of a saved map, on any host."""
+    """Reads and writes either the stored calls or the stored results of a saved map.
+
+    The files may be on any host, because all access goes through the function `ask`.
+    """
 
     def __init__(self, ask: Ask, folder: str, name: ShelfName) -> None:
         self.ask, self._where = ask, (folder, name)
@@ -88,7 +91,12 @@ class RemoteShelf:
     def scan(
         self, offsets: dict[str, int], *, with_ends: bool = False, key: bytes | None = None
     ) -> Iterator[Entry]:
-        """Yield the records that follow these offsets, and advance the offsets."""
+        """Yield an index entry for each stored item after `offsets`, and advance the offsets.
+
+        `offsets` has a position for each file, so the next scan with it yields only new
+        entries. `with_ends` includes how each task ended, and `key` selects the entries with
+        that key.
+        """
         while True:
             index = self.ask(Scan(*self._where, offsets, with_ends, key))
             yield from index.entries
@@ -97,7 +105,7 @@ class RemoteShelf:
                 return
 
     def read(self, locations: Sequence[Location], meter: Meter) -> list[Stored | None]:
-        """Return records; None for those that are damaged or deleted."""
+        """Fetch the stored data at each location; None for data that is damaged or deleted."""
 
         def fetch(ranges: list[Range]) -> bytearray:
             with meter.waiting():
@@ -109,7 +117,7 @@ class RemoteShelf:
             return [read_body(stream, each) for each in locations]
 
     def undamaged(self, locations: Iterable[Location], label: str) -> set[Location]:
-        """Return those of the records whose checksums hold, without fetching them."""
+        """Return the locations whose stored data has a valid checksum, without fetching it."""
         wanted, whole, done = sorted(locations), set(), 0
         meter = Meter(label, sum(each.nbytes for each in wanted))
         while some := wanted[done : done + IDS_COUNT_MAX]:

@@ -143,7 +143,11 @@ class HeadedWriter:
                 self._is_at_line_start[kind] = True
 
     def changing_lines(self, engines: object, changing: tuple[str, str]) -> list[str]:
-        """Return what may still change on both streams, each line with its own heading."""
+        """Return a task's unfinished lines, such as progress bars, each with its heading.
+
+        `changing` has the text for stdout and stderr, and `engines` is the label in the
+        heading.
+        """
         return [
             f"[{kind}:{engines}] {line}" if self.has_headings else line
             for kind, text in zip(KINDS, changing, strict=True)

@@ -40,7 +40,7 @@ class _Allowance:
         self._left, self._time_s = float(LINES_MAX), time.monotonic()
 
     def take(self, text: str) -> str:
-        """Return as much of a text as may be shown now."""
+        """Return as much of a task's output as the rate limit allows now, and use that up."""
         now_s = time.monotonic()
         self._left = min(self._left + (now_s - self._time_s) * LINES_PER_S, LINES_MAX)
         self._time_s = now_s

@@ -34,9 +34,9 @@ class _Task:
 
 
 class LiveEcho:
-    """Passes whole lines and widgets on at once, and figures when their task has ended.
+    """Shows the output of running tasks: whole lines and widgets at once, figures at the end.
 
-    The parameters are those of `OutputEcho`.
+    `OutputEcho` describes the parameters.
     """
 
     def __init__(self, *, has_headings: bool, is_only_copy: bool = False) -> None:

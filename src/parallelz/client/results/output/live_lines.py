@@ -18,7 +18,7 @@ class TerminalLines:
     """Draws lines at the bottom of the terminal. The cursor must be at the start of a line."""
 
     def show(self, lines: Sequence[str]) -> None:
-        """Replace the lines; the first `LINES_MAX` appear."""
+        """Replace the lines that are on display; at most `LINES_MAX` of the new ones appear."""
         size = streams.terminal_size()
         lines = [_COLOUR.sub("", line) for line in shortened(lines, size.lines - 2)]
         footer.show(self, [line[: size.columns - 1] for line in lines])
@@ -32,7 +32,7 @@ class NotebookLines:
         self._handle: Any = None  # of IPython's display
 
     def show(self, lines: Sequence[str]) -> None:
-        """Replace the lines; the first `LINES_MAX` appear."""
+        """Replace the lines that are on display; at most `LINES_MAX` of the new ones appear."""
         self.replace("\n".join(shortened(lines, LINES_MAX)))
 
     def replace(self, text: str, html: str = "") -> None:
@@ -66,7 +66,10 @@ def shortened(lines: Sequence[str], count_max: int) -> list[str]:
 
 
 def live_lines() -> LiveLines | None:
-    """Return a place for lines that change; None if output goes to a file or a pipe."""
+    """Return an area for lines that are redrawn, such as progress bars.
+
+    Return None if the output goes to a file or a pipe.
+    """
     if is_notebook():
         return NotebookLines()
     return TerminalLines() if streams.is_terminal() else None

@@ -27,7 +27,7 @@ class NewOutput(NamedTuple):
 
 
 class OutputReader:
-    """Reads the output of one task. A retry of the task begins again."""
+    """Reads the output of one task piece by piece. If the task is retried, it starts over."""
 
     def __init__(self, place: TaskRef) -> None:
         self._submission, self._index = place
@@ -71,7 +71,7 @@ class OutputReader:
 
 
 class _StreamReader:
-    """Returns each character of a stream at most once."""
+    """Tracks how much of a task's stdout or stderr was read, so that no text is repeated."""
 
     def __init__(self) -> None:
         self._position = 0
@@ -84,7 +84,11 @@ class _StreamReader:
         return stream.after(start)
 
     def finish(self, text: str, left_out: int) -> str:
-        """Return all unread text of a result, which has a marker for `left_out` characters."""
+        """Return the unread part of a finished task's output, given its final `text`.
+
+        The engine may have cut `left_out` characters from the middle of that text, and put a
+        marker in their place.
+        """
         if not (left_out or self._missed):
             start, self._position = self._position, len(text)
             return text[start:]
