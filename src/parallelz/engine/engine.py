@@ -349,7 +349,11 @@ class Engine:
             self._check_others()
 
     def _clean_up(self) -> None:
-        """Free what a task has left, before its result ends its reservation."""
+        """Free the memory that a task has left behind; stop the engine if too much remains.
+
+        This happens before the result is sent, because the controller then regards the memory
+        that it has reserved for the task as free.
+        """
         if self._leftovers.look() and not actors.open and self._started.phase is Phase.WORKING:
             self._started.enter(Phase.LEAKING)
             self.stop(LEAKED)
@@ -359,7 +363,7 @@ class Engine:
         self._end_task(task, number, self._runner.run(task))
 
     def _end_task(self, task: QueuedTask, number: int, outcome: Outcome) -> None:
-        """Keep the outcome of a task.
+        """Save a task's result or error in the crash log, and queue it for the controller.
 
         Parameters
         ----------
@@ -408,29 +412,35 @@ class Engine:
 
     @property
     def engine_id(self) -> int:
-        """See `system.python.lending.Lender`; -1 before the controller has answered."""
+        """The id that the controller has given this engine; -1 before it has answered."""
         welcome = self._bulk.welcome
         return -1 if welcome is None else welcome.engine_id
 
     @property
     def has_waiting_task(self) -> bool:
-        """See `lending.Lender`."""
+        """Whether the caller is a task in the main thread of an engine that is not stopping.
+
+        Only such a task can let the engine run other tasks while it waits.
+        """
         is_main = threading.get_ident() == self._main_thread_id
         return is_main and self._runner.running is not None and not self._shared.stop_reason
 
     @property
     def running_id(self) -> str:
-        """See `lending.Lender`."""
+        """The id of the task that is running, or "" between tasks."""
         running = self._runner.running
         return "" if running is None else running.task_id
 
     def after_each_task(self, function: Callable[[], object]) -> None:
-        """See `lending.Lender`."""
+        """Register a function to call after each task; a second registration has no effect."""
         if function not in self._runner.after_task:
             self._runner.after_task.append(function)
 
     def run_meanwhile(self, timeout_s: float) -> bool:
-        """See `lending.Lender`."""
+        """Run one other task while the current one waits; return whether there was one.
+
+        Wait up to `timeout_s` for a task to arrive.
+        """
         give_up_s = time.monotonic() + timeout_s
         # Acknowledgements wake it, too. A task that came after it had left would be recalled.
         while not self._queue and (left_s := give_up_s - time.monotonic()) > 0:
@@ -478,7 +488,7 @@ class Engine:
         self._settle()
 
     def _settle(self) -> None:
-        """Forget the results that the controller has acknowledged on `bulk`."""
+        """Forget the results whose receipt the controller has acknowledged on the bulk link."""
         if self._results.settle(self._bulk):
             self._started.settle(self._queue.settled_count)
 
@@ -501,5 +511,5 @@ class Engine:
             self._batch_runner.is_prepared = False
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
-        """See `Lender`."""
+        """Make the engine exit with this code, and give the controller the reason."""
         self._shared.stop(reason, exit_code)

@@ -72,7 +72,9 @@ TASK_GRACE_S = 0.25  # for the running task to end; then the process ends anyway
 
 
 class IoThread:
-    """Serves `control`, and in the end makes sure that the process exits.
+    """The engine's second thread: it obeys the controller's orders even while a task runs.
+
+    It owns the ``control`` link. When the engine stops, it makes sure that the process exits.
 
     Parameters
     ----------
@@ -115,7 +117,11 @@ class IoThread:
             self._control.close()
 
     def arm(self) -> None:
-        """Have results sent that are held for too long; called by the main thread."""
+        """Set a timer at which the I/O thread sends the results that are still unsent.
+
+        The main thread calls this before it starts a task, so that finished results do not wait
+        for that task if it turns out to be long.
+        """
         if (rescue_s := self._results.rescue_s) < self._rescue_s:
             self._rescue_s = rescue_s
             self._shared.io_waker.wake()
@@ -152,7 +158,11 @@ class IoThread:
         self._leave(poller)
 
     def _must_serve(self) -> bool:
-        """Return whether the engine keeps running, or its last task is using its grace."""
+        """Return whether the I/O thread must go on handling the controller's orders.
+
+        It must until the engine stops. After SIGTERM, it also must while the last task is using
+        its grace period.
+        """
         self._shared.stop_if_asked()
         if self._shared.stop_reason != TERMINATED or self._orphaned_s < math.inf:
             return not self._shared.stop_reason

@@ -278,7 +278,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def engine_grace_s(self) -> float:
-        """The share of `stop_grace_s` that an engine gets; the rest is for killing it."""
+        """The seconds that an engine gets to exit: `stop_grace_s`, less a margin to kill it."""
         return max(self.stop_grace_s - STOP_MARGIN_S, STOP_SHARE * self.stop_grace_s)
 
 
@@ -377,12 +377,12 @@ def _parts(text: str) -> list[str]:
 
 
 def hash_seed_variables() -> dict[str, str]:
-    """Return what to add to the environment of engines."""
+    """Return the environment variable that gives all engines the same hash seed."""
     return {HASH_SEED_VARIABLE: os.environ.get(HASH_SEED_VARIABLE) or HASH_SEED}
 
 
 def has_default_hash_seed() -> bool:
-    """Return whether this process has the seed that engines get if the user chooses none."""
+    """Return whether PYTHONHASHSEED is the value that engines get if the user sets none."""
     return os.environ.get(HASH_SEED_VARIABLE) == HASH_SEED
 
 

@@ -35,7 +35,9 @@ EXIT_REFUSED = 77  # a status that tasks are unlikely to exit with
 
 
 class SharedState:
-    """The tasks of an engine, and whether it stops. Any thread may call its methods.
+    """The state that both threads of an engine share: its tasks, results and stop request.
+
+    Any thread may call its methods.
 
     Attributes
     ----------
@@ -88,7 +90,7 @@ class SharedState:
             actors.end(actor_id)
 
     def close_actors(self) -> None:
-        """Do that for all actors, because the engine ends."""
+        """Close all actors on this engine, because the engine is about to exit."""
         for actor_id in list(actors.open):
             self.close_actor(actor_id)
 

@@ -47,7 +47,7 @@ class Slot(NamedTuple):
 
 
 class Slots:
-    """The slots of one cluster on this host, as one process sees them.
+    """Reserves a number and GPUs for each engine on this host, through locks on one file.
 
     Parameters
     ----------
@@ -74,7 +74,7 @@ class Slots:
         self._taken: set[_Range] = set()  # a process does not see its own locks
 
     def take(self, count: int, options: EngineOptions) -> list[Slot]:
-        """Take the lowest free slots.
+        """Reserve the lowest free numbers, and free GPUs, for `count` new engines.
 
         Raises
         ------
@@ -91,7 +91,7 @@ class Slots:
         ]
 
     def give_back(self, slot: Slot) -> None:
-        """Free a slot for later engines."""
+        """Release the number and the GPUs of an engine that has exited, for later engines."""
         for each in slot.ranges:
             self._taken.discard(each)
             self._apply(unlock, each)
@@ -130,7 +130,7 @@ class Slots:
         ]
 
     def _free(self, ranges: Iterable[_Range]) -> Iterator[tuple[int, _Range]]:
-        """Take the next free range at each step; yield it with its index."""
+        """Lock the next free byte range at each step, and yield it with its index."""
         for index, each in enumerate(ranges):
             if each not in self._taken and self._apply(self._command, each):
                 self._taken.add(each)
@@ -146,9 +146,10 @@ class Slots:
         return (zlib.crc32(ascii((self._cluster, name)).encode()) >> 2) * _REGION_BYTES
 
     def _apply(self, command: Callable[[int, int, int], bool], where: _Range) -> bool:
-        """Return False if another process has locked these bytes.
+        """Lock, unlock or test a range of bytes; return False if another process holds it.
 
-        If the file cannot be locked at all, this process only knows its own engines.
+        If the file cannot be locked at all, return True. This process then only knows about its
+        own engines.
         """
         try:
             return self._fd is None or command(self._fd, *where)

@@ -1,4 +1,7 @@
-"""The main module of processes that a task spawns; see `spawning`."""
+"""The main module of a process that a task starts with `multiprocessing`'s spawn method.
+
+Running it restores the user's functions and classes, which `spawning` has sent along.
+"""
 
 from parallelz.engine.isolation.spawning import fill
 

@@ -76,7 +76,11 @@ _CALL = re.compile(r'  File "(.*)", line (\d+) in (.*)')
 
 
 def take_stacks(order: TakeStacks, report: Callable[[StacksTaken], object]) -> None:
-    """Look at the other threads, and report. Call this in a thread of its own."""
+    """Capture the stacks of the engine's other threads, and pass them to `report`.
+
+    The order asks for one snapshot, or for samples over some seconds. Call this in a thread of
+    its own.
+    """
     stacks = sample(order.seconds) if order.seconds > 0 else snapshot()
     report(StacksTaken(order.request_key, msgspec.msgpack.encode(stacks)))
 
@@ -133,7 +137,11 @@ def _calls(innermost: FrameType) -> list[StackEntry]:
 def calls_in_task(
     calls: Sequence[StackEntry], runner_files: Collection[str] = _RUNNER_FILES
 ) -> list[StackEntry]:
-    """Return the calls that a task has made, from all calls of the main thread."""
+    """Return the part of the main thread's stack that belongs to the running task.
+
+    That is what follows the first frame in one of `runner_files`, without the frames of
+    parallelz. The list is empty if no task is running.
+    """
     rest = list(dropwhile(lambda call: call[0] not in runner_files, calls))
     if not rest:
         return []
@@ -152,7 +160,10 @@ def _calls_in_thread(calls: Sequence[StackEntry]) -> list[StackEntry]:
 
 
 def _without_ours(calls: Sequence[StackEntry]) -> list[StackEntry]:
-    """Leave out the calls of parallelz and of imports, and the outermost ones that run us."""
+    """Return a stack without the frames of parallelz and of Python's import system.
+
+    Frames of IPython, cloudpickle and zmq are left out, too, if they are the outermost ones.
+    """
     modules = filter(None, map(sys.modules.get, _RUNNING_US))
     outer = (PACKAGE_DIR, *(str(Path(module.__file__ or "").parent) for module in modules))
     rest = dropwhile(lambda call: call[0].startswith((*outer, _IMPORTS)), calls)
@@ -176,7 +187,7 @@ class StackTable:
         self._seconds[key] = self._seconds.get(key, 0.0) + seconds
 
     def stacks(self, span_s: float = 0.0, remark: str = "") -> Stacks:
-        """Return everything that was added."""
+        """Return the collected stacks as a report; `span_s` is how long they were sampled."""
         return Stacks(
             [_frame(*call) for call in self._places],
             [
@@ -195,12 +206,15 @@ def _frame(file: str, line: int, function: str) -> Frame:
 
 
 def serve_dumps(started: CrashLog) -> None:
-    """Write the stack of this process to the memory of `started` for each `StackDump`."""
+    """Let the supervisor get this engine's stack with a signal, even while the GIL is held.
+
+    The stack is written behind the data of the crash log `started`, where `StackDump` reads it.
+    """
     stack_dumps.serve(started.fd)
 
 
 class StackDump:
-    """The stack of one engine, from the first signal until it arrives or times out.
+    """The supervisor's request for an engine's stack, from the signal until the answer.
 
     Attributes
     ----------
@@ -255,7 +269,11 @@ class StackDump:
 def parse_dump(
     text: bytes, remark: str, runner_files: Collection[str] = _RUNNER_FILES
 ) -> Stacks:
-    """Parse the output of `faulthandler` for one thread, whose task these files call."""
+    """Turn the output of `faulthandler` for the main thread into the stack of its task.
+
+    The task's frames are those that the code in `runner_files` has called. `remark` is a note
+    for the user, which the result carries.
+    """
     calls = [
         (_unescaped(found[1]), int(found[2]), _unescaped(found[3]))
         for line in text.decode("ascii", "replace").splitlines()
@@ -271,5 +289,5 @@ def parse_dump(
 
 
 def _unescaped(name: str) -> str:
-    """Return a name with the letters beyond ASCII, which `faulthandler` writes as escapes."""
+    """Decode the escapes that `faulthandler` writes for letters that are not ASCII."""
     return _ESCAPE.sub(lambda found: chr(int(found[0][2:], 16)), name)

@@ -109,7 +109,11 @@ class Phase(enum.IntEnum):
 
 @dataclass(slots=True)  # as `QueuedTask`
 class Series:
-    """The plain results of tasks that each started when the one before it completed.
+    """Describes the results of short tasks that an engine has run back to back.
+
+    Each task started when the one before it completed, so one entry of the crash log serves
+    them all. The engine numbers the tasks in the order in which it starts them; "a start" below
+    is one such task.
 
     They are written only here. The messages that report them are made from the log, too.
 
@@ -146,7 +150,10 @@ class Series:
 
 
 def slot_of(number: int) -> int:
-    """Return the slot of a start, given its number."""
+    """Return the index in the log's columns for the `number`-th task that was started.
+
+    Tasks count from 1. The log is a ring buffer, so a slot is reused after `SLOTS_COUNT` tasks.
+    """
     return (number - 1) % SLOTS_COUNT
 
 
@@ -196,12 +203,16 @@ class CrashLog:
 
     @property
     def count(self) -> int:
-        """How many tasks the engine has ever started; see `begin_turn`."""
+        """How many tasks the engine has ever started, including the one that is running."""
         count, end = self.counters[_STARTED], self.counters[_TURN_END]
         return count if count >= end else min(self.last_completed(count + 1, end) + 1, end)
 
     def last_completed(self, first: int, last: int) -> int:
-        """Return the last of some starts of a turn that has its time; `first - 1` if none."""
+        """Return the number of the last completed task from `first` to `last`, inclusive.
+
+        The numbers count the tasks that this engine has started. If none of these tasks has
+        completed, return ``first - 1``.
+        """
         slot = slot_of(first)
         times_s = self.completed_s[slot : slot + last + 1 - first]
         return first - 1 + bisect_left(times_s, 1, key=not_)
@@ -241,7 +252,11 @@ class CrashLog:
         self.counters[_PHASE] = phase
 
     def add(self, session_id: SessionId, number: int) -> int:
-        """Record a task before it starts; return the number of the start, for `finish`."""
+        """Record that a task is about to start; return its position among all started tasks.
+
+        `session_id` and `number` are the two parts of the task's id. Pass the returned position
+        to `finish` when the task has ended.
+        """
         if self.counters[_TURN_END]:  # it runs inside a task of a turn
             self.end_turn(self.count)
         count = self.counters[_STARTED]
@@ -262,7 +277,11 @@ class CrashLog:
         return place
 
     def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
-        """Prepare for the next starts; return for how many of them there are slots."""
+        """Write down the ids of the next tasks; return how many of them fit into the log.
+
+        Each id consists of `session_id` and one of `numbers`. The tasks do not count as started
+        yet.
+        """
         started_count = self.counters[_STARTED]
         slot = started_count % SLOTS_COUNT
         open_count = started_count - self.counters[_SETTLED]
@@ -279,26 +298,33 @@ class CrashLog:
         return count
 
     def begin_turn(self, count: int) -> None:
-        """Start the first of `count` expected tasks, and each next one when a task ends.
+        """Record that up to `count` tasks, announced by `expect`, now run back to back.
 
-        That saves a write for each. If the engine dies just before `end_turn`, one task counts
-        as started although it has not, as if the engine had died a moment later.
+        Such a sequence is a *turn*. Its first task counts as started now, and each further one
+        as soon as the previous one has completed, which saves a write per task. If the engine
+        dies just before `end_turn`, one task counts as started although it has not, as if the
+        engine had died a moment later.
         """
         self.counters[_TURN_END] = self.counters[_STARTED] + count
 
     def end_turn(self, number: int) -> None:
-        """Record the last start of the turn, unless `add` has done so."""
+        """End the sequence of tasks that `begin_turn` has begun, unless `add` has ended it.
+
+        `number` is how many tasks the engine has started in all by now.
+        """
         if self.counters[_TURN_END]:
             self.counters[_TURN_END] = number  # first, so that `count` is right at any moment
             self.counters[_STARTED] = number
             self.counters[_TURN_END] = 0
 
     def begin(self, series: Series, count: int, nbytes: int) -> int:
-        """Begin a series of at most `count` expected starts, with room for `nbytes`.
+        """Add an entry for the results of up to `count` tasks, and reserve `nbytes` for them.
 
-        Until the next call of another method than `append` and `results`, the caller records
-        each result: first its pickle, then its cell, and at last `completed_s`. Rows take all
-        of `nbytes` at once, and are written through `columns_of`.
+        The tasks must have been announced with `expect`. The caller then records each result
+        itself: first its pickle, then its item in `cells`, and last its time in `completed_s`.
+        It may do so until it calls any method other than `append` and `results`. Results that
+        are tuples of numbers take all of `nbytes` at once, and are written through
+        `columns_of`.
 
         Returns
         -------
@@ -321,10 +347,16 @@ class CrashLog:
         return self._mapped_end
 
     def columns_of(self, series: Series, place: int) -> list[Any]:
-        """Return `completed_s`, `cells` and the columns of rows; a series begins at this index.
+        """Return writable views into the log, in which a loop stores the results of a series.
 
-        Smaller indices must not be used: they may lead into the memory before the column.
-        That memory is larger than the rows of a whole slice, so no offset becomes negative.
+        The first view is for the times of completion, and the second for the results or the
+        ends of their pickles. If the results are tuples of numbers, one view follows for each
+        position in the tuple.
+
+        The views are shifted so that the first task of the series has the index `place`.
+        Smaller indices must not be used, because they may lead into the memory before the
+        column. That memory is larger than the rows of a whole slice, so no offset becomes
+        negative.
         """
         shift = CELL_BYTES * (slot_of(series.first) - place)
         times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))
@@ -345,7 +377,7 @@ class CrashLog:
         return self._position
 
     def _add_entry(self, entry: bytes, more_bytes: int = 0) -> int:
-        """Write where there is room for `more_bytes` afterwards; return the position."""
+        """Write an entry into the log, with `more_bytes` free after it; return its position."""
         if self._position + len(entry) + more_bytes > self._end:
             self._advance(len(entry) + more_bytes)
         place = self._position
@@ -357,7 +389,11 @@ class CrashLog:
         return place
 
     def results(self, series: Series, first: int, last: int) -> tuple[float, Times, Items]:
-        """Return when some tasks of a series began, when each completed, and their results."""
+        """Return the start time, completion times and results of some tasks of a series.
+
+        `first` and `last` are the positions of these tasks among all that the engine has
+        started. The start time is that of the first one.
+        """
         slot, end = slot_of(first), slot_of(last) + 1
         started_s, start = series.started_s, series.start
         if first != series.first:
@@ -439,11 +475,14 @@ class CrashLog:
     # -- its supervisor reads --------------------------------------------------------------
 
     def open(self) -> list[TaskId]:
-        """Return the ids of unsettled tasks, oldest first; at most `SLOTS_COUNT`."""
+        """Return the ids of started tasks whose results the controller has not acknowledged.
+
+        The oldest comes first, and there are at most `SLOTS_COUNT`.
+        """
         return [task_id for _, task_id, _ in self._open_slots()]
 
     def finished(self, take_shared: Callable[[SharedRef], Buffer]) -> list[Finished]:
-        """Return the recorded results of unsettled tasks, oldest first.
+        """Return the saved results that the controller has not acknowledged, oldest first.
 
         Parameters
         ----------

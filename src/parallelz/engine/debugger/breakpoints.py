@@ -55,7 +55,10 @@ class Debugging:
         catch_breakpoints(self.stop_at)
 
     def disown(self) -> None:
-        """Leave the debuggers in a process that a task has forked to that process."""
+        """Detach a process that a task has forked from the engine's debugger.
+
+        A breakpoint in that process then opens an ordinary `pdb`.
+        """
         self._say = self._remote_io = None
 
     # -- called by the I/O thread and by signal handlers ------------------------------------
@@ -132,7 +135,7 @@ class Debugging:
         debugger.interaction(None, error)
 
     def _debugger(self, task_id: TaskId) -> tuple[Any, RemoteIO]:
-        """Return the debugger of this thread for the running task, and its conversation."""
+        """Return this thread's debugger for the running task, and its stream to the user."""
         from parallelz.engine.debugger.task_pdb import TaskDebugger  # IPython is slow to import
 
         assert self._say is not None

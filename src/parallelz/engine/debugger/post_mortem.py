@@ -48,7 +48,7 @@ class Kept(NamedTuple):
 
 
 class KeptErrors:
-    """The errors of the last tasks that have failed.
+    """Keeps the exceptions of the last failed tasks, with their frames, for debugging.
 
     Parameters
     ----------
@@ -75,11 +75,11 @@ class KeptErrors:
 
     @property
     def allowed_bytes(self) -> int:
-        """How much of what they may hold they do hold."""
+        """The memory that the kept exceptions hold, capped at the limit `nbytes_max`."""
         return min(self.nbytes, self._nbytes_max)
 
     def add(self, task_id: TaskId, error: BaseException) -> None:
-        """Keep an error, or remember why not."""
+        """Keep a failed task's exception for debugging, or record why it cannot be kept."""
         if not self._nbytes_max:
             return
         error.__traceback__ = users_part(error.__traceback__)
@@ -93,10 +93,12 @@ class KeptErrors:
             self._keep(task_id, Kept(error, nbytes, time.monotonic() + KEPT_S))
 
     def charge(self, grown_bytes: int) -> int:
-        """Correct the estimate of a new error by the growth of the process since the last call.
+        """Correct the estimated size of the newest exception; return the bytes that this frees.
 
-        Only older errors make room for that, because the task may have imported a library.
-        Return how much they held.
+        `grown_bytes` is how much the process has grown since the last call. If that exceeds the
+        estimate, it counts as the exception's size, and older exceptions are dropped to stay
+        within the limit. The newest one is never dropped, because the growth may come from a
+        library that the task has imported.
         """
         task_id, self._uncharged = self._uncharged, None
         kept = None if task_id is None else self._kept.get(task_id)
@@ -105,7 +107,7 @@ class KeptErrors:
         return self._keep(task_id, kept._replace(nbytes=grown_bytes))
 
     def _keep(self, task_id: TaskId, kept: Kept) -> int:
-        """Make an error the newest; return how much those held that had to go."""
+        """Store an exception, drop the oldest beyond the limits; return the bytes freed."""
         with self._lock:
             self._kept[task_id] = kept
             self._kept.move_to_end(task_id)
@@ -133,7 +135,10 @@ class KeptErrors:
         return nbytes
 
     def find(self, task_id: str) -> BaseException | str:
-        """Return the error of a task, or why there is none. "": the last one."""
+        """Return the exception of a failed task, or a text that says why it was not kept.
+
+        An empty `task_id` means the task that failed last.
+        """
         if not task_id:
             with self._lock:
                 if self._kept:
@@ -188,9 +193,11 @@ class KeptErrors:
 
 
 def _held_by(error: BaseException, others: Iterable[object]) -> tuple[int, str]:
-    """Estimate the memory that frames hold; also return the type of anything open there, or "".
+    """Return how many bytes an error's frames hold, and the type of an open resource in them.
 
-    `others` live on anyway, and do not count.
+    The size is an estimate. The type is the name of a class, such as that of an open file or a
+    held lock, or "" if nothing is open. The objects in `others` stay alive anyway, so they do
+    not count.
     """
     seen = {id(other) for other in (*others, sys.stdout, sys.stderr, sys.stdin)}
     waiting: list[object] = list(_locals_of(error))

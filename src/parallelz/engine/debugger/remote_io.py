@@ -144,7 +144,7 @@ class RemoteIO(io.TextIOBase):
         return len(text)
 
     def close(self) -> None:
-        """Do nothing, although ``exit()`` closes the standard input."""
+        """Do nothing, so that the stream survives when ``exit()`` closes standard input."""
 
     def writable(self) -> bool:
         """Return True."""

@@ -21,7 +21,7 @@ Stack = list[tuple[FrameType, int]]
 
 
 class TaskDebugger(Pdb):
-    """Debugs the code of users, which begins above the frames of the engine.
+    """The debugger for a task: it shows the user's frames, and hides those of the engine.
 
     Parameters
     ----------

@@ -1,8 +1,11 @@
-"""A depot: answers readers, fetches what the controller orders, and hands over before it ends.
+"""The depot, a process that serves the large results on its host to other hosts.
 
-A depot decides nothing. It is a process of its own so that transfers go on while all engines
-compute, and so that the values of a killed supervisor can still be handed over. It serves a
-value while that is still arriving, which turns a broadcast into a pipeline.
+It answers requests for pieces of these values, and fetches the values that the controller tells
+it to fetch. Before it exits, it lets others copy the values that are still needed.
+
+A depot decides nothing. It is a separate process so that transfers go on while all engines
+compute, and so that the values of a killed supervisor can still be saved. It serves a value
+while that is still arriving, which turns a broadcast into a pipeline.
 """
 
 from __future__ import annotations
@@ -67,7 +70,7 @@ class _Question(NamedTuple):
 
 
 class Depot:
-    """One life of the process that serves a directory of values.
+    """The main loop of a depot, which serves the large results in a directory to other hosts.
 
     Parameters
     ----------
@@ -98,7 +101,11 @@ class Depot:
         self._poller: tuple[list[object], PeerPoller] | None = None
 
     def leave(self, *, has_engines_ended: bool) -> None:
-        """Hand the values over, and end; may be called from a signal handler."""
+        """Tell the depot to exit once the values that are still needed are copied elsewhere.
+
+        `has_engines_ended` says that this host's engines have exited, so no new values can
+        appear. A signal handler may call this.
+        """
         if not self._has_engines_ended:
             self._is_leaving, self._has_engines_ended = True, has_engines_ended
             self._due_s = 0.0
@@ -193,7 +200,11 @@ class Depot:
             self._link.put(DepotOpened(self._files.id, url, sizes))
 
     def _answer(self, question: _Question, now_s: float) -> bool:
-        """Answer a question unless its piece may yet arrive; return whether it is done."""
+        """Answer a request for a piece of a value; return False if it must be tried again.
+
+        A request has to wait if the piece is still being downloaded, or if the value's file is
+        missing or unreadable for the moment.
+        """
         key, offset, number, reader = question.asked.parts
         download = self._downloads.by_key.get(key)
         if offset < 0:
@@ -265,7 +276,7 @@ def _read(fd: int, value_bytes: int, offset: int) -> bytes:
 
 
 class Fetching(Download):
-    """A download into a file, which is created when its turn comes."""
+    """The download of one value into a file, which is created only when the download begins."""
 
     file: PartialFile | None = None
     began_s = 0.0
@@ -336,7 +347,7 @@ class Downloads:
             self._to_controller(FetchEnded(piece.key, download.order.number, seconds))
 
     def _pause(self, download: Fetching, obstacle: Obstacle, cause: str) -> None:
-        """Report an obstacle, and ask for nothing until the next order."""
+        """Tell the controller why a download is stuck, and pause it until the next order."""
         order = download.order
         self._to_controller(FetchEnded(order.key, order.number, 0.0, obstacle, cause))
         download.redirect(FetchValue(order.key, order.nbytes, "", 0))

@@ -69,7 +69,11 @@ class DepotProcess:
 
     @classmethod
     def claim(cls, info: ConnectionInfo, options: EngineOptions) -> DepotProcess | None:
-        """Take a directory for values; None if the engines need no depot or can have none."""
+        """Create the directory for this host's large results, and return its depot, unstarted.
+
+        Return None if the engines need no depot, as on the controller's host, or cannot have
+        one, as on Windows.
+        """
         is_near = not info.host_id or is_this_host(info.host_id)
         if is_near or settings.shared_memory_bytes_max() == 0:
             return None
@@ -86,7 +90,12 @@ class DepotProcess:
             return None
 
     def fork(self, alive_fd: int, kept_fd: int) -> None:
-        """Start the first process, under the same conditions as `children.fork`."""
+        """Start the depot by forking this process, on systems where forks are safe.
+
+        `alive_fd` is the read end of a pipe that breaks when the supervisor exits. `kept_fd` is
+        its write end, which the child closes. The conditions of `children.fork` apply here,
+        too.
+        """
         if not forks.FORKS_SAFELY:
             return  # `replace_if_dead` starts it as a program
         self._pid = forks.fork()
@@ -145,12 +154,19 @@ class DepotProcess:
                 self._fd = fd
 
     def ask_to_leave(self) -> None:
-        """Begin the hand-over now, because an engine may use up the whole grace period."""
+        """Tell the depot to start moving its values to other hosts, while engines still run.
+
+        It cannot wait for the engines to exit, because they may use up the whole grace period.
+        """
         if self._pid:
             send_signal(self._pid, signal.SIGTERM)
 
     def close(self, may_wait: Callable[[], bool]) -> None:
-        """Let the depot hand over while `may_wait`, after all engines have ended; clean up."""
+        """Wait for the depot to exit, and delete its files. Call this after the engines exit.
+
+        The depot first moves its values to other hosts. It is killed as soon as `may_wait`
+        returns False.
+        """
         while self._pid and self._poll() is None:
             # Repeated, because a process that is still starting would miss it.
             send_signal(self._pid, ENGINES_ENDED if may_wait() else SIGKILL)

@@ -79,7 +79,7 @@ class DrawWatch:
 
 
 class _Numpy:
-    """The generator of `numpy.random`."""
+    """Detects whether a task has drawn from numpy's global generator without seeding it."""
 
     def __init__(self) -> None:
         import numpy.random
@@ -92,7 +92,10 @@ class _Numpy:
         self._seen = self._module.get_bit_generator(), self._key()
 
     def _key(self) -> object:
-        """Return a value that each draw changes; None if the user has chosen the algorithm."""
+        """Return a value that changes whenever numpy's global generator draws a number.
+
+        Return None if the user has replaced the default algorithm, MT19937.
+        """
         bits = self._module.get_bit_generator()
         if type(bits) is not self._module.MT19937:
             return None
@@ -107,7 +110,7 @@ class _Numpy:
 
 
 class _Python:
-    """The generator of `random`."""
+    """Detects whether a task has drawn from the module `random` without seeding it."""
 
     def __init__(self) -> None:
         self._generator: Any = random.getstate.__self__  # type: ignore[attr-defined]

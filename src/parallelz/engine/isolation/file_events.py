@@ -104,7 +104,11 @@ class Files:
         self.has_program_in_common_folder = False
 
     def name_of(self, path: Any) -> str:  # noqa: ANN401 - any kind of path
-        """Return the name of a path relative to where the task began, if it is relative."""
+        """Return the name under which a path is recorded.
+
+        An absolute path stays absolute. A relative one becomes relative to the directory in
+        which the task began, even if the task has changed its directory since.
+        """
         name = normal(os.fsdecode(path))
         if not is_anchored(name) and (cwd := working_directory()) != self.here.cwd:
             name = normal(os.path.join(cwd, name)).removeprefix(self.here.cwd + os.sep)
@@ -117,7 +121,11 @@ class Files:
         return (self.here.path(name) + os.sep).startswith(self.created)
 
     def read(self, role: int, path: Any, stack: Iterable[FrameType] = ()) -> None:  # noqa: ANN401
-        """Note an input."""
+        """Record that the task has read a file or folder, unless the task has created it.
+
+        `role` says what the task has looked at, such as the `CONTENT` or only the `SIZE`.
+        `stack` has the user's frames that have led to the access.
+        """
         name = self.name_of(path)
         if name in self.written or self._is_created(name) or self.is_ignored(name):
             return
@@ -130,13 +138,13 @@ class Files:
                 frame.f_globals.setdefault(READ_AT_IMPORT, {})[use] = self.before[use]
 
     def write(self, role: int, path: Any) -> None:  # noqa: ANN401 - any kind of path
-        """Note an output."""
+        """Record that the task has written a file; `role` says how, such as by appending."""
         name = self.name_of(path)
         if not self.is_ignored(name):
             self.written[name] = min(role, self.written.get(name, role))
 
     def mention(self, texts: Iterable[str], stack: Iterable[FrameType] = ()) -> None:
-        """Note the files, folders and patterns that strings name."""
+        """Record as inputs the files, folders and glob patterns that these strings name."""
         for text in texts:
             self.texts.add(name := self.name_of(text))
             for role, _ in self.here.named_by([name]):
@@ -200,7 +208,10 @@ class Files:
             self.write(CONTENT, path)
 
     def _start(self, event: str, args: tuple[Any, ...], stack: list[FrameType]) -> None:
-        """Note a program, its working directory, and the files on its command line."""
+        """Record the files that a new subprocess may use: its program, folder and arguments.
+
+        `event` and `args` are those of the audit event that starts the subprocess.
+        """
         command: Any = args[0] if event == "os.system" else args[1] if args else ()
         is_line = isinstance(command, str | bytes)  # as always on Windows
         words = [*map(os.fsdecode, [command] if is_line else command)]
@@ -227,7 +238,11 @@ class Files:
         self.mention(filter(None, [cwd, *programs]), stack)
 
     def _note_folders(self, paths: list[str]) -> None:
-        """Note the folders that a program gets, and named ones from which it gets a file."""
+        """Record the state of the folders in which a subprocess may read or write.
+
+        These are the folders among `paths`, and the parent folder of a file among `paths` if a
+        string of the task names that folder, too.
+        """
         names = [*map(self.name_of, paths)]
         named = {self.here.path(name) for name in (*self.folders, *self.named_folders)}
         inputs = (name for name in names if name not in self.written and self.here.status(name))
@@ -319,7 +334,10 @@ def _note_loaded(module: str, name: str = "") -> None:
 
 
 def _note_execution(code: object) -> None:
-    """Note that a file of the user runs, also outside cached tasks, which may use it later."""
+    """Record that one of the user's source files is being executed, as by an import.
+
+    This happens outside cached tasks, too, because a later cached task may use the module.
+    """
     thread = threading.get_ident()
     if type(code) is not CodeType or code.co_name != "<module>" or thread in _busy:
         return
@@ -417,7 +435,11 @@ def _watch_h5py() -> None:
 
 @functools.cache
 def _install() -> list[tuple[object, str, object]]:
-    """Install the hooks that stay; return the functions to replace for each task."""
+    """Install the permanent hooks that observe file access; return the temporary ones.
+
+    Each temporary hook is a tuple of a module, the name of a function in it, and the wrapper
+    that replaces this function while a cached task runs.
+    """
     sys.addaudithook(_hook)
     call_after_import("h5py._hl.files", _watch_h5py, now=True)
     call_after_import("netCDF4._netCDF4", _watch_netcdf, now=True)
@@ -435,7 +457,7 @@ def _install() -> list[tuple[object, str, object]]:
 
 @contextlib.contextmanager
 def noted_in(files: Files) -> Iterator[None]:
-    """Note the events of all threads during a block."""
+    """Record in `files` which files any thread reads or writes during the block."""
     replaced = [(home, name, getattr(home, name), new) for home, name, new in _install()]
     try:
         _running.append(files)

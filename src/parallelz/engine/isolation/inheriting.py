@@ -37,7 +37,10 @@ program: Program | None = None
 
 
 def resources() -> ProgramResources | None:
-    """Return what the program has open, if this process is a fork for `parallelz.map`."""
+    """Return the program's open files and connections, in a fork for `parallelz.map`.
+
+    Return None in any other process.
+    """
     return None if program is None else program.resources
 
 
@@ -84,7 +87,10 @@ def _has_own_streams() -> bool:
 
 
 def begin_engine(alive_fd: int, *kept_fds: int) -> None:
-    """Close the supervisor's files except these, and prepare as `multiprocessing` does."""
+    """Prepare a newly forked engine: close the supervisor's files, and call `begin_worker`.
+
+    `alive_fd`, `kept_fds` and the files of the user's program stay open.
+    """
     assert program is not None
     gc.freeze()  # so that no object of the supervisor closes its file again
     kept = {alive_fd, *kept_fds, *program.descriptors, *debugger_descriptors}
@@ -94,7 +100,11 @@ def begin_engine(alive_fd: int, *kept_fds: int) -> None:
 
 
 def begin_worker(alive_fd: int) -> None:
-    """Separate this fork from its program; `alive_fd` is a pipe that ends with its parent."""
+    """Set up a new fork of the program as a worker, as `multiprocessing` does.
+
+    For a map, the worker also stops sharing the program's open files and connections.
+    `alive_fd` is a pipe that breaks when the parent process exits.
+    """
     assert program is not None
     internals.renew_thread_id()
     if program.resources is not None:

@@ -36,7 +36,7 @@ imported_states: dict[str, State] = {}
 
 
 def own_file_of(module: str) -> str | None:
-    """Return the file of an imported module, if that is one of the user's but no script."""
+    """Return the file of an imported module of the user; None for a script or a library."""
     found = sys.modules.get(module)
     try:  # `getattr` would make a lazy module load
         file = object.__getattribute__(found, "__dict__").get("__file__")
@@ -106,7 +106,11 @@ def uses_behind(
 
 
 def check_data(expected: Expected, modules: Collection[str]) -> None:
-    """Raise CannotCache if the script has set data in these modules that this engine lacks."""
+    """Raise CannotCache if a variable of these modules differs between engine and client.
+
+    An example is ``config.N = 5`` in the script, if this engine still has the old value.
+    `expected` has the digests of the client's values.
+    """
     for module, digests in expected.settable_data:
         here = digests_in(module, digests.keys()) if module in modules else digests
         for name, digest in digests.items():

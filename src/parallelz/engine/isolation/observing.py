@@ -1,9 +1,11 @@
-"""Runs the tasks of cached calls, and reports the files that they use; see `agreement`.
+"""Runs the tasks of cached calls, and reports to the client which files they use.
 
 Suppose that the first task reads a table through a function with `functools.cache`. The second
 task opens no file, but its result depends on that table, too. So this module tracks each
 *memory*: a memoized function, or a variable or attribute that was empty at first and that tasks
 fill. A task that may have used a memory counts as having read the files that went into it.
+
+The module `agreement` defines what the client and the engine tell each other.
 """
 
 from __future__ import annotations
@@ -72,7 +74,7 @@ _NO_OWN_FOLDER = (
 
 @dataclasses.dataclass
 class _Memory:
-    """What cached tasks have put into a memoized function or a variable."""
+    """The files and code whose data tasks have left in a memoized function or a variable."""
 
     mark: tuple[int, int]  # how full it was when they had last run
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
@@ -85,7 +87,10 @@ _loaded_by: LRU[bytes, set[Loaded]] = LRU(FUNCTIONS_MAX)
 
 
 class Observer:
-    """Observes consecutive tasks of one function. Call `leave` before any other code runs."""
+    """Records which files the consecutive tasks of one cached function use.
+
+    Call `leave` before any other code runs on the engine.
+    """
 
     def __init__(self, function: DefinedFunction, main: Mapping[str, object]) -> None:
         self.function = function
@@ -105,7 +110,10 @@ class Observer:
         self._code_counts = (0, 0)  # of loaded names and of modules, when these were found
 
     def wrap(self, function: Callable[..., object]) -> Callable[..., object]:
-        """Return a function that adds a report to each value, if there is anything to say."""
+        """Wrap a task's function, so that its result carries a report of the files it used.
+
+        If there is nothing to report, the wrapper returns the plain result.
+        """
 
         def observe(*args: object, **kwargs: object) -> object:
             files = self._begin(texts := [*_strings_in([*args, *kwargs.values()])])
@@ -121,7 +129,10 @@ class Observer:
         return observe
 
     def leave(self) -> None:
-        """Record the size of each memory, to notice later if unobserved code has changed it."""
+        """Record how full each memoized function and each variable that tasks fill is now.
+
+        A later observer can then notice whether other code has changed them in between.
+        """
         for label, _, value in self._parts():
             if label in _memories and label in self._compared:
                 _memories[label].mark = _mark_of(value)
@@ -153,7 +164,12 @@ class Observer:
         return files
 
     def _compare(self, *, is_before: bool) -> None:
-        """Compare the variables with the client's, and clear memos of unknown origin."""
+        """Check that the function's variables have the same values here as in the client.
+
+        Also clear each memoized function that unobserved code has filled, because nobody knows
+        which files went into it. That happens only if `is_before`, which means before the first
+        task.
+        """
         expected, self._module_count = self._expected, len(sys.modules)
         for label, _, value in self._parts():
             wanted = expected.values.get(label)
@@ -203,7 +219,12 @@ class Observer:
         return found
 
     def _remember(self, files: Files, hits: Mapping[str, int]) -> dict[Use, State]:
-        """Note the files that a task has put into memories; return those it may have used."""
+        """Return the files on which a task depends through data that was loaded earlier.
+
+        An example is a table that a memoized function has read in an earlier task. Also record
+        which of the task's own `files` went into such functions or variables. `hits` has the
+        number of cache hits of each memoized function before the task.
+        """
         if self._module_count != len(sys.modules):
             self._compare(is_before=False)
         if files.readers and not self._compared.isdisjoint(_memories):
@@ -227,7 +248,7 @@ class Observer:
         return {} if self._objection else inherited
 
     def _remember_code(self, files: Files) -> dict[Use, State]:
-        """Note the code that a task has loaded by name; return what that depends on."""
+        """Record the modules that a task has imported by name; return the files they need."""
         expected, loaded = self._expected, self._loaded
         imported = files.imported
         if expected.hides_imports and self._code_counts[1] != len(sys.modules):
@@ -315,7 +336,11 @@ def _read_at_import(module: str) -> Mapping[Use, State]:
 
 
 def _other_versions(expected: Expected) -> tuple[tuple[str, str], ...]:
-    """Return the unexpected versions. After an upgrade, a task may use old or new ones."""
+    """Return the name and version of each package whose version is not the client's.
+
+    If a package was upgraded while the engine ran, both its old and its new version are
+    compared, because a task may use either.
+    """
     tables = map(versions_in, {first_package_listing(), package_listing()})
     return tuple(
         (name, table[name])
@@ -334,7 +359,11 @@ def _mark_of(value: Any) -> tuple[int, int]:  # noqa: ANN401 - any object
 
 
 def _loaded(files: Files, name: str, memory: Any) -> dict[Use, State]:  # noqa: ANN401 - any object
-    """Return the inputs of a task that may have gone into a memory."""
+    """Return the files that a task has read to fill a memoized function or a variable.
+
+    `memory` is that function or the variable's value, and `name` is its name. If no code that
+    uses the variable has read a file, all of the task's input files count.
+    """
 
     def fills(code: CodeType) -> bool:
         if type(memory) is CACHED:

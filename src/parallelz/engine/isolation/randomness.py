@@ -94,7 +94,10 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
 
 
 def _restore_torch(state: Any) -> None:  # noqa: ANN401 - a tensor
-    """Undo what an import has done to torch's generators. None: it has imported torch."""
+    """Undo any seeding of torch's generators by the import of one of the user's modules.
+
+    `state` is the generator's state before the import, or None if torch was not loaded then.
+    """
     torch = loaded_torch()
     if torch is None:
         return

@@ -22,14 +22,18 @@ _MIX_LEFT, _MIX_RIGHT = np.uint32(0xCA01F9DD), np.uint32(0x4973F715)
 
 
 def child_of(seed: Seed, index: int | tuple[int, ...]) -> Any:  # noqa: ANN401 - a seed sequence
-    """Return what acts as ``SeedSequence(seed, spawn_key=index)``."""
+    """Return an object that acts as ``SeedSequence(seed, spawn_key=index)``, but is cheaper."""
     if isinstance(index, tuple):
         return SeedSequence(seed, spawn_key=index)
     return _Child(seed, index) if index < 2**32 else SeedSequence(seed, spawn_key=(index,))
 
 
 class _Child(ISpawnableSeedSequence):
-    """Knows the state for PCG64, and leaves everything else to a real `SeedSequence`."""
+    """A fast stand-in for one child of a `SeedSequence`.
+
+    It has a shortcut for the state that the generator PCG64 asks for, and forwards everything
+    else to a real `SeedSequence`.
+    """
 
     def __init__(self, seed: Seed, index: int) -> None:
         self._seed, self._index = seed, index
@@ -55,7 +59,11 @@ class _Child(ISpawnableSeedSequence):
 
 @functools.lru_cache(maxsize=8)
 def _states(seed: Seed, block: int) -> Any:  # noqa: ANN401 - an array
-    """Return a row of four 64-bit words for each index of a block."""
+    """Return the PCG64 seeds of 256 consecutive children of ``SeedSequence(seed)``.
+
+    The first child has the index ``256 * block``. Each row has the four 64-bit words of one
+    child.
+    """
     numbers = seed if isinstance(seed, tuple) else (seed,)
     word_count = sum(max(1, -(-number.bit_length() // 32)) for number in numbers)
     indices = np.arange(_BLOCK, dtype=np.uint32)[:, None] + np.uint32(block * _BLOCK)
@@ -66,7 +74,11 @@ def _states(seed: Seed, block: int) -> Any:  # noqa: ANN401 - an array
 
 
 def _hashed(words: Any, constants: tuple[int, int], first: int, count: int) -> Any:  # noqa: ANN401
-    """Hash `count` columns, where the hash has already been used for `first` words."""
+    """Apply the hash of numpy's `SeedSequence` to `count` columns of 32-bit words at once.
+
+    The hash uses another key for each word. `constants` are the first key and the factor from
+    one key to the next, and `first` is how many keys were used earlier.
+    """
     start, factor = constants
     steps = range(first, first + count + 1)
     keys = np.array([start * pow(factor, step, 2**32) % 2**32 for step in steps], np.uint32)

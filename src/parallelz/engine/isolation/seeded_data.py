@@ -26,7 +26,11 @@ _ordered: weakref.WeakValueDictionary[int, set[object]] = weakref.WeakValueDicti
 
 
 def with_own_arguments(function: Callable[..., object]) -> Callable[..., object]:
-    """Return a function that copies its arguments, which the items of a chunk may share."""
+    """Wrap a function so that each call gets deep copies of its arguments.
+
+    The items of a chunk may share an object. Without the copy, an item that shuffles a list
+    would change the input of the next.
+    """
 
     def call(*args: Any) -> object:  # noqa: ANN401 - any arguments
         if not SIMPLE_TYPES.issuperset(map(type, args)):
@@ -103,7 +107,11 @@ def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
 
 
 def _in_order(value: Any) -> Any:  # noqa: ANN401 - any object
-    """Return a frozenset, or code with such constants, in the same order in each process."""
+    """Rebuild a frozenset of strings so that it iterates in the same order in each process.
+
+    For a code object, do so with the frozensets among its constants. Return other values
+    unchanged.
+    """
     if type(value) is frozenset and len(value) <= 10 * OBJECTS_MAX and _has_text(value):
         return frozenset(sorted(value, key=repr))
     if type(value) is CodeType:
@@ -129,7 +137,11 @@ def _can_be_shuffled(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def _inside(values: Iterable[Any]) -> list[Any]:
-    """Return objects with their first items and attributes, without numbers and strings."""
+    """Return these values and the objects nested in them, up to about `OBJECTS_MAX`.
+
+    The search follows lists, tuples, dictionaries and attributes. Numbers and strings are left
+    out.
+    """
     found = [each for each in values if type(each) not in SIMPLE_TYPES]
     for value in found:  # it grows meanwhile
         kind = type(value)

@@ -53,7 +53,11 @@ def rng() -> Generator:
 
 
 def inner_seed() -> int | None:
-    """Return the seed for the next map inside a seeded call, without a draw; None outside."""
+    """Return a seed for a map that a seeded task starts; None outside a seeded task.
+
+    The seed follows from the task's own seed and from how many maps the task has started. No
+    random number is drawn for it.
+    """
     if not borrowed:
         return None
     stream = borrowed[0].stream
@@ -63,14 +67,14 @@ def inner_seed() -> int | None:
 
 
 def start_stream(index: object, seed: object) -> None:
-    """Seed all generators for a call."""
+    """Seed all global random generators for item `index` of a map with this seed."""
     if not borrowed:
         borrowed.append(_Generators())
     borrowed[0].seed(index, seed)
 
 
 def end_streams() -> None:
-    """Give the global generators back. Call this before any code that has no seed."""
+    """Restore the global random generators after seeded calls. Call this before other code."""
     if borrowed:
         borrowed.pop().restore()
 
@@ -151,14 +155,14 @@ def _states_restored() -> Iterator[None]:
 
 
 def seed_imported_torch() -> bool:
-    """Seed torch, which the running call has just imported; return whether it has a stream."""
+    """Seed a newly imported torch if the running task is seeded; return whether it is."""
     if borrowed:
         borrowed[0].seed_torch()
     return bool(borrowed)
 
 
 def seed_imported(library: str) -> None:
-    """Seed numba or polars, which the running call has just imported, if it has a stream."""
+    """Seed numba or polars, which the running task has just imported, if the task is seeded."""
     if borrowed:
         _SEEDERS[library](borrowed[0].stream.bits)
 
@@ -242,7 +246,11 @@ def _numba() -> Library:
 
 
 def _numba_generators() -> list[int]:
-    """Return those behind `numpy.random` and `random` in compiled code, for this thread."""
+    """Return the addresses of numba's two random generators for this thread.
+
+    Compiled code uses them in place of `numpy.random` and `random`. The list is empty if numba
+    is not loaded.
+    """
     numba = _numba()
     return [] if numba is None else [numba.rnd_get_np_state_ptr(), numba.rnd_get_py_state_ptr()]
 
@@ -280,7 +288,10 @@ def _child_of() -> Callable[..., object]:
 
 @functools.cache
 def _spare_bit_generator() -> Library:
-    """Return what `numpy.random` uses in seeded calls; swapping is faster than copying."""
+    """Return the bit generator that `numpy.random` uses during seeded calls.
+
+    Swapping it in is faster than saving and restoring the state of the usual one.
+    """
     return _numpy().random.MT19937()
 
 
@@ -291,7 +302,7 @@ def _unseeded(_pid: int) -> Generator:
 
 @functools.cache
 def _torch_devices(torch: Library) -> list[tuple[Library, int]]:
-    """Return the module and the index of each GPU."""
+    """Return torch's backend module, such as ``torch.cuda``, and the index of each GPU."""
     modules = [getattr(torch, name, None) for name in ("cuda", "xpu", "mps")]
     counts = [(each, getattr(each, "device_count", int)()) for each in modules]
     return [(each, index) for each, count in counts for index in range(count)]

@@ -31,7 +31,7 @@ class MainName(str):
     _names: dict[str, object]
 
     def __new__(cls, names: dict[str, object]) -> MainName:
-        """Create the name of a module with this dictionary."""
+        """Create the string "__main__"; `names` are the globals of that module."""
         made = super().__new__(cls, "__main__")
         made._names = names
         return made
@@ -76,7 +76,7 @@ def receive(modules: Modules, data: bytes, buffers: list[bytes]) -> str:
 
 
 def fill(namespace: dict[str, object]) -> None:
-    """Unpack the kept content into the main module of this process."""
+    """Unpickle the functions and classes that `receive` has stored into this namespace."""
     set_namespace(namespace)
     importable.started_s = time.time()
     for modules, data, buffers in _received:

@@ -73,7 +73,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
     }
 
     def serve(self, engine: Engine, on_shutdown: Callable[[], object]) -> None:
-        """Start to answer; call `on_shutdown` when a frontend wants the kernel to end."""
+        """Start answering Jupyter frontends; call `on_shutdown` if one asks to shut down."""
         self._engine = engine
         self._on_shutdown = on_shutdown
         self._cell: MainThreadCall[Reply] | None = None
@@ -94,10 +94,10 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     # The base class would change the handlers of signals, which belong to the engine.
     def pre_handler_hook(self) -> None:
-        """Do nothing."""
+        """Do nothing before a request, because the base class would change signal handlers."""
 
     def post_handler_hook(self) -> None:
-        """Do nothing."""
+        """Do nothing after a request, because the base class would change signal handlers."""
 
     async def do_execute(
         self,
@@ -187,7 +187,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         return await self._answer(ask, usual)
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
-        """Return the answer of the main thread, or a default if that is busy."""
+        """Return what `function` returns in the main thread, or `usual` if that is busy."""
         call = MainThreadCall(function)
         self._engine.call_in_main_thread(call)
         answer = asyncio.wrap_future(call.future)

@@ -17,7 +17,11 @@ LIBRARIES = (
 
 
 def with_program_libraries(options: EngineOptions, engine_timeout_s: float) -> EngineOptions:
-    """Return options that name the `LIBRARIES` of this program, with their subpackages."""
+    """Return the options, plus the common libraries that this program has imported.
+
+    The supervisor imports these libraries, such as numpy, once for all its engines. It may
+    spend half of `engine_timeout_s` on that.
+    """
     if options.preload is False or not (libraries := loaded_packages()):
         return options
     options = replace(options, has_matplotlib="matplotlib" in sys.modules)
@@ -26,7 +30,11 @@ def with_program_libraries(options: EngineOptions, engine_timeout_s: float) -> E
 
 
 def loaded_packages() -> tuple[str, ...]:
-    """Return few names, because they go on a command line, and each imports many others."""
+    """Return the names of the imported packages that belong to the `LIBRARIES`.
+
+    Only the innermost public packages are named, such as ``scipy.stats`` but not ``scipy``.
+    Importing them imports the others, and the names must fit on a command line.
+    """
     names = set()
     for name, module in sys.modules.copy().items():
         if is_library(name) and "._" not in name:

@@ -23,7 +23,7 @@ class NotShareable(Exception):
 
 
 def import_library(name: str) -> None:
-    """Import a module that the user has not named, if it is installed on this host."""
+    """Import a library for preloading; do nothing if it is not installed on this host."""
     spec = importlib.util.find_spec(name.partition(".")[0])
     if spec is None or spec.origin is None or is_own_file(spec.origin):
         return
@@ -74,7 +74,11 @@ def without_new_generators() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _without_slot() -> Iterator[None]:
-    """Raise NotShareable if the block asks for the engine's slot, even if it then fails."""
+    """Raise NotShareable if the block reads the environment variable with the engine's slot.
+
+    Each engine has another value there, so an import that reads it cannot be shared. The error
+    is raised even if the block itself fails.
+    """
     encode, asked = os.environ.encodekey, set()
 
     def note(name: str) -> str:

@@ -1,11 +1,16 @@
-"""Lets an idle engine import the parts of libraries that its predecessor needed.
+"""Lets an idle engine import the subpackages that the engine before it needed.
 
-No result may depend on that, so these stay with the tasks:
+A kept cluster gets new engines for each map. If the tasks of one map have imported
+``scipy.stats``, the next engines import it while they wait. No result may depend on that, so
+tasks still have to import the following themselves:
 
-* Libraries that the program has not imported. A task may first set a variable for them, such as
-  ``MATPLOTLIBRC``. For the others, that would be too late in a plain loop, too.
-* Single modules, which may be switches, as `sklearn.experimental.enable_iterative_imputer` is.
-* pyplot. After its import, ``matplotlib.use("TkAgg")`` fails on a host without a screen.
+Libraries that the program has not imported, because a task may first set a variable for them,
+such as ``MATPLOTLIBRC``. For the other libraries, that would be too late in a plain loop, too.
+
+Single modules, because their import may switch something on, as that of
+`sklearn.experimental.enable_iterative_imputer` does.
+
+pyplot, because after its import, ``matplotlib.use("TkAgg")`` fails on a host without a screen.
 """
 
 from __future__ import annotations
@@ -29,14 +34,14 @@ _OF_MATPLOTLIB = (
 
 
 class _Note(msgspec.Struct, frozen=True):
-    """What an engine leaves for its replacement."""
+    """The modules that an engine's tasks have imported, for its replacement to import early."""
 
     modules: frozenset[str] = frozenset()
     function_names: frozenset[str] = frozenset()  # whose tasks needed them
 
 
 class LibraryParts:
-    """Passes the names of imported parts from each engine to the next, through a file."""
+    """Tells an engine's replacement, through a file, which subpackages to import early."""
 
     def __init__(self, options: EngineOptions, file: Path) -> None:
         self._file = file
@@ -46,7 +51,7 @@ class LibraryParts:
         self._before_tasks: Set[str] = frozenset()
 
     def import_noted(self) -> None:
-        """Import what the predecessor has noted. Call this before the engine takes tasks."""
+        """Import the modules that the previous engine has listed. Call this before any task."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
             self._noted = msgspec.json.decode(self._file.read_bytes(), type=_Note)
             self._file.unlink()  # so that an import that crashes is not repeated
@@ -57,10 +62,11 @@ class LibraryParts:
         self._before_tasks = set(sys.modules)
 
     def note(self, function_names: Set[str]) -> None:
-        """Write down what the tasks of these functions have needed.
+        """Write the subpackages that tasks have imported to the file for the next engine.
 
-        Parts that were imported ahead count only while the functions stay the same. Otherwise,
-        after one map that draws, each map of a loop would wait for matplotlib.
+        `function_names` are the functions that this engine has run. Modules that it has itself
+        imported early stay on the list only while the functions stay the same. Otherwise, after
+        one map that draws, each map of a loop would wait for matplotlib.
         """
         modules = self._imported_parts() - self._before_tasks
         if function_names <= self._noted.function_names:

@@ -19,7 +19,7 @@ _seen: set[str] = set()  # directories; many tasks insert the same one again
 
 
 def watch_search_path(modules: Iterable[str]) -> None:
-    """Check later additions to `sys.path` in an engine that has inherited these modules."""
+    """Warn from now on if a new entry of `sys.path` has another copy of a preloaded module."""
     for package in {name.partition(".")[0] for name in modules}:
         if file := getattr(sys.modules.get(package), "__file__", None):
             _files[package] = file

@@ -31,7 +31,12 @@ _OTHER_PREFIXES = {"numpy": ("NPY_", "OPENBLAS_", "MKL_"), "pyarrow": ("ARROW_",
 
 
 def watch_variables(modules: Iterable[str], at_import: Mapping[str, str]) -> None:
-    """Act on later changes of `os.environ` in an engine that has inherited these modules."""
+    """Watch for environment variables that are set too late for these preloaded modules.
+
+    A new value of a variable such as ``OMP_NUM_THREADS`` resizes the library's thread pool.
+    Other variables of the library cause a warning. `at_import` is the environment in which the
+    modules were imported.
+    """
     known, putenv = dict(at_import), os.putenv
     packages = {name.partition(".")[0] for name in modules}
 

@@ -1,1 +1,1 @@
-"""What a task runs in: the namespace, IPython, and the capture of its output."""
+"""The environment in which tasks run: the namespace, IPython, and the capture of output."""

@@ -41,7 +41,7 @@ class CellOutput:
         self._on_news()
 
     def take(self) -> list[tuple[str, dict[str, object]]]:
-        """Return the messages to send, by type and content."""
+        """Remove and return the collected output, as Jupyter messages: a type and a content."""
         items = [self._shown.popleft() for _ in range(len(self._shown))]
         if self._cut_length:
             items.append(("stdout", cut_mark(self._cut_length)))

@@ -22,7 +22,11 @@ _TAIL_BYTES = 256
 
 
 def new_files(prefix: str = "") -> list[int]:
-    """Return the files for an engine's descriptors; with the `prefix` of a path, on disk."""
+    """Create the two files that capture an engine's stdout and stderr; return descriptors.
+
+    The files are in memory. If `prefix` is given, they are on disk, and their paths begin with
+    it.
+    """
     if not prefix:
         return [new_memory_file("parallelz-stdout"), new_memory_file("parallelz-stderr")]
     flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC
@@ -30,7 +34,10 @@ def new_files(prefix: str = "") -> list[int]:
 
 
 class OutputFile:
-    """Reads what is appended to a file, up to twice `bytes_max` at a time."""
+    """Reads the text that is appended to a file; of a long text, only the start and the end.
+
+    One read returns at most `bytes_max` bytes of each.
+    """
 
     def __init__(self, file: int, bytes_max: int = STREAM_LENGTH_MAX) -> None:
         self._file, self._bytes_max = file, bytes_max
@@ -39,12 +46,12 @@ class OutputFile:
         self._decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
 
     def probe(self) -> tuple[Callable[[], bytes], bytes]:
-        """Return a quick call, and what it returns as long as there is no new text."""
+        """Return a cheap function that polls the file, and its result if nothing is new."""
         tail = self._tail
         return partial(read_at, self._file, len(tail) + 1, self._position - len(tail)), tail
 
     def has_news(self) -> bool:
-        """Return whether `read` has anything to do."""
+        """Return whether the file has changed since the last `read`."""
         probe, quiet = self.probe()
         return probe() != quiet
 
@@ -101,7 +108,10 @@ class CapturedDescriptor(OutputFile):
             self._append_as_read(b"\0")
 
     def copy(self, text: str) -> None:
-        """Add text that the engine has already, so that it outlasts a crash."""
+        """Copy text that a task has printed into the file, so that it survives a crash.
+
+        The engine has this text already, so `read` skips it.
+        """
         self._append_as_read(text.encode("utf-8", "backslashreplace"))
         self._free()
 

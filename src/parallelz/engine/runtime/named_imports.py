@@ -68,7 +68,10 @@ class _Arguments(list[str]):
     _followed: list[str] | None = None
 
     def before_read(self) -> None:
-        """Note the reader, or take over a command line that has arrived."""
+        """Record which of the user's files is reading `sys.argv` during the import.
+
+        After the import, copy the current `sys.argv` into this list instead.
+        """
         if self.is_importing:
             self._note_reader()
         elif self._followed is not sys.argv:

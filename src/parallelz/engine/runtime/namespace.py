@@ -51,7 +51,7 @@ class Namespace(_Mapping):  # type: ignore[misc]
         Names.__setitem__(self, "__builtins__", names["__builtins__"])
 
     def _settled(self) -> Names:
-        """Move names that C code stored here to the module; return all names."""
+        """Return the engine's variables, after adding those that C code has stored here."""
         if Names.__len__(self) > 1:
             for name in [name for name in Names.keys(self) if name != "__builtins__"]:
                 self._names[name] = Names.pop(self, name)
@@ -156,7 +156,10 @@ class Main:
         exec(compile(code, filename, "exec"), self.names)
 
     def settle(self) -> None:
-        """Move names that C code stored in `namespace` to the module."""
+        """Move variables that C code, such as `exec`, has stored in `namespace` to the module.
+
+        `namespace` is only a view of the module's variables, but C code bypasses its methods.
+        """
         self.namespace._settled()
 
     def clear(self) -> None:

@@ -168,7 +168,10 @@ class TaskStream(io.TextIOBase):
                 self._sort_in()
 
     def read_descriptor(self) -> bool:
-        """Take the descriptor's new text, and return whether there was any. Hold the lock."""
+        """Add what subprocesses and C code have written; return whether there was anything.
+
+        The caller must hold the lock.
+        """
         if self.descriptor is None or not self.descriptor.has_news():
             return False
         head, skipped, rest = self.descriptor.read()
@@ -193,7 +196,10 @@ class TaskStream(io.TextIOBase):
             return self._shown.text() + self.changing.text
 
     def _sort_in(self) -> None:
-        """Take the collected text, except lines that may still change."""
+        """Move the buffered writes into the task's output, except lines that may still change.
+
+        A progress bar is such a line.
+        """
         text = sendable_text("".join(self._new))  # now, because it changes the length
         self._new.clear()
         self._new_length = 0
@@ -212,13 +218,16 @@ class TaskStream(io.TextIOBase):
         self._shown.add(text)
 
     def disown(self, lock: threading.RLock) -> None:
-        """Write to the descriptor from now on, with a new lock."""
+        """Stop capturing, in a process that a task has forked; `lock` replaces the old lock."""
         self._lock, self.descriptor = lock, None
         self.write_idle = self._log.write
         self.is_catching = False
 
     def take_live(self) -> str:
-        """Return the text written since the last call, up to `live_end`; skip the rest."""
+        """Return the text written since the last call, to show while the task is running.
+
+        At most `STREAM_LENGTH_MAX` characters are returned, and the rest is skipped.
+        """
         with self._lock:
             self._sort_in()
             self._keep(self.changing.settle())
@@ -232,7 +241,11 @@ class TaskStream(io.TextIOBase):
         return text
 
     def take(self) -> tuple[str, str, int]:
-        """Return the text as written and as shown, and the length cut from that; reset."""
+        """Return the task's text on this stream, and reset the stream for the next task.
+
+        The result has the text as it was written, the text as a terminal would show it, and the
+        number of characters that were cut from the latter.
+        """
         with self._lock:
             self._sort_in()
             self._keep(self.changing.finish())
@@ -286,7 +299,7 @@ class RunningTask(Protocol):
 
     @property
     def run(self) -> int:
-        """Which run of the task it is."""
+        """The number of this attempt at the task, which changes when the task is retried."""
 
 
 class TaskOutput:
@@ -399,7 +412,10 @@ class TaskOutput:
         return quote([self.stdout.text(), self.stderr.text()])
 
     def add_record(self, record: log_relay.Record) -> None:
-        """Return a log record with the running task, or print it if there is no room."""
+        """Add a log record to the running task's output, which goes to the client.
+
+        If no task is running, or it has too many records, write the message to stderr instead.
+        """
         with self._lock:
             records = self._facts.get("records", [])
             if self._task is None or len(records) >= RECORDS_COUNT_MAX:
@@ -410,13 +426,13 @@ class TaskOutput:
                 self._note_news()
 
     def add_facts(self, **facts: object) -> None:
-        """Set fields of `Outputs` that the engine has observed."""
+        """Set fields of the running task's `Outputs`, as in ``add_facts(warning=text)``."""
         self._facts.update(facts)
         self.is_touched = True
 
     @contextlib.contextmanager
     def diverted(self, shown: CellOutput) -> Iterator[None]:
-        """Divert the output of the block, except that of tasks which run in it."""
+        """Send the block's output to `shown`, except that of tasks that run in the block."""
         before = self.stdout.write_idle, self.stderr.write_idle, self._diverted
         self.stdout.write_idle = partial(shown.write, "stdout")
         self.stderr.write_idle = partial(shown.write, "stderr")
@@ -427,7 +443,7 @@ class TaskOutput:
             self.stdout.write_idle, self.stderr.write_idle, self._diverted = before
 
     def disown(self) -> None:
-        """Write to the descriptors from now on, in a process that the task has forked."""
+        """Stop capturing in a process that the task has forked; write to the real streams."""
         # A thread that does not exist in this process may have held the lock.
         self._lock = threading.RLock()
         for stream in (self.stdout, self.stderr):
@@ -491,7 +507,7 @@ class TaskOutput:
         return None if task is None else task.task_id
 
     def clear_displays(self, *, wait: bool) -> None:
-        """Forget what the task has displayed; `wait`: when it displays something else."""
+        """Forget what the task has displayed; with `wait`, only at its next display."""
         with self._lock:
             if self._task is None:
                 if self._diverted is not None:
@@ -503,7 +519,10 @@ class TaskOutput:
                 self._note_news()
 
     def publish(self, data: Mapping[str, object]) -> None:
-        """See `publish_data`."""
+        """Pickle these values for the client, which sees them in ``ar.data`` during the task.
+
+        Raise ValueError if the task has published more than 1 MiB in total.
+        """
         data_part, buffers = payload.dump(dict(data))
         published = Published(data_part, [bytes(view_of(buffer)) for buffer in buffers])
         size = len(data_part) + sum(map(len, published.frames))
@@ -644,7 +663,10 @@ def track_figures() -> None:
 
 
 def _is_pickled_by_engine(frame: FrameType | None) -> bool:
-    """Return False if the task itself copies, saves or publishes the figure."""
+    """Return whether the engine is pickling a figure as a result, judging by the call stack.
+
+    Return False if the task itself copies, saves or publishes the figure.
+    """
     while frame and frame.f_globals.get("__name__", "").partition(".")[0] in _PICKLERS:
         frame = frame.f_back
     return is_below_task(frame)

@@ -56,7 +56,7 @@ class TaskDisplayHook(DisplayHook):
         """Write no prompt, because the client does."""
 
     def write_format_data(self, format_dict: Any, md_dict: Any = None) -> None:  # noqa: ANN401 - IPython's signature
-        """Keep the formatted value."""
+        """Store the formatted value of a cell's last expression in the task's output."""
         output.is_touched = True
         output.execute_result = {
             "data": format_dict,
@@ -65,7 +65,7 @@ class TaskDisplayHook(DisplayHook):
         }
 
     def finish_displayhook(self) -> None:
-        """Write nothing."""
+        """Skip the newline that IPython would print after the value of a cell."""
 
 
 class NullDict(dict[int, Any]):
@@ -150,11 +150,11 @@ class EngineShell(InteractiveShell):
         *args: Any,  # noqa: ANN401 - IPython's signature
         **kwargs: Any,  # noqa: ANN401
     ) -> None:
-        """Keep the error, because it may be the one that ends the cell."""
+        """Store an error instead of printing it, because `run` may have to raise it."""
         self._errors.append(sys.exc_info()[1] if exc_tuple is None else exc_tuple[1])
 
     def _format_exception_for_storage(self, *args: Any, **kwargs: Any) -> dict[str, Any]:  # noqa: ANN401 - IPython's signature
-        """Format nothing: it would parse the source of each frame, only to be forgotten."""
+        """Skip formatting an error for IPython's history, which is slow and is never read."""
         return {}
 
     def print_errors(self, raised: BaseException | None) -> None:
@@ -191,7 +191,7 @@ class EngineShell(InteractiveShell):
                 self.user_ns.pop(f"_i{old - 1}", None)
 
     def showsyntaxerror(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - IPython's signature
-        """Print nothing."""
+        """Print nothing for a syntax error, because `run` raises it to the caller."""
 
 
 def make_shell(module: ModuleType, names: dict[str, object]) -> EngineShell:

@@ -38,7 +38,7 @@ class TaskEvents:
         self._enable_at(sys.modules["matplotlib.backend_bases"].FigureManagerBase, "__init__")
 
     def _enable_at(self, owner: object, name: str) -> None:
-        """Make each call of a method enable the event."""
+        """Wrap a method of `owner`, so that a call triggers ``post_execute`` after the task."""
         method = getattr(owner, name)
 
         @functools.wraps(method)
@@ -62,7 +62,7 @@ class TaskEvents:
             self._after_task.pop()
 
     def _has_effect(self) -> bool:
-        """Return whether a figure is still open, or the user has registered a callback."""
+        """Return whether an open figure or a user's callback needs ``post_execute``."""
         open_figures = getattr(sys.modules.get("matplotlib.pyplot"), "get_fignums", list)
         homes = (getattr(k, "__module__", "") for k in self._shell.events.callbacks[_EVENT])
         return bool(open_figures()) or not all(

@@ -23,7 +23,7 @@ def is_ours(frame: FrameType) -> bool:
 
 
 def is_below_task(frame: FrameType | None) -> bool:
-    """Return whether a frame is among those that call the task, and not called by it."""
+    """Return whether a frame is the engine's own code around a task, not code inside it."""
     while frame is not None and is_ours(frame):
         if frame.f_code.co_filename == RUNNER_FILE:
             return True

@@ -82,12 +82,19 @@ class Plan(NamedTuple):
     captures: bool = True  # whether the descriptors 1 and 2 lead to the output of tasks
 
     def output_files(self) -> list[int]:
-        """Return new files for an engine's descriptors, if its supervisor can afford them."""
+        """Create the two files in memory that capture a new engine's stdout and stderr.
+
+        Return an empty list if output is not captured, or if the supervisor would exceed its
+        limit of open files.
+        """
         has_room = 4 * self.engine_count + OTHER_FILES_COUNT <= open_files_max()
         return descriptors.new_files() if self.captures and has_room else []
 
     def slots(self, *, only_looks: bool = False) -> Slots:
-        """Open the slots of the cluster on this host."""
+        """Open the lock file through which engines on this host reserve numbers and GPUs.
+
+        With `only_looks`, the result can tell what is free, but reserves nothing.
+        """
         runtime_dir = endpoint_for(self.info).runtime_dir
         return Slots(runtime_dir, self.info.server_key, only_looks=only_looks)
 
@@ -128,7 +135,7 @@ class Child(msgspec.Struct, eq=False):
 
     @property
     def was_killed(self) -> bool:
-        """Whether the supervisor has sent it SIGKILL."""
+        """Whether the supervisor has sent SIGKILL to this engine."""
         return SIGKILL in self._sent
 
     def poll(self) -> int | None:
@@ -174,11 +181,11 @@ class Child(msgspec.Struct, eq=False):
             send_signal(self.pid, number)
 
     def programs(self, tree: ProcessTree) -> list[descendants.Process]:
-        """Return all processes that its tasks have started, including daemons."""
+        """Return all processes that this engine's tasks have started, including daemons."""
         return tree.family(self.pid, self.session_id, self._started_s - descendants.tick_s())
 
     def last_words(self, log_dir: Path | None) -> str:
-        """Copy what it last wrote to its descriptors to its log; return a quotation of that."""
+        """Copy a dead engine's last output to its log; return a quotation for the error."""
         texts = [last_text(file) for file in self.files]
         with contextlib.suppress(OSError):  # the disk is full
             if log_dir is None:
@@ -189,13 +196,13 @@ class Child(msgspec.Struct, eq=False):
         return quote(texts)
 
     def close(self) -> None:
-        """Close its files."""
+        """Close the supervisor's descriptors of this engine's crash log and output files."""
         self.started.close()
         for file in self.files:
             os.close(file)
 
     def cause(self, code: int) -> str:
-        """Return why it ended, given its exit code."""
+        """Return a text that says why this engine has exited, given its exit code."""
         if not self.end_reason:
             return LEAKED if self.started.phase is Phase.LEAKING else cause_of(code)
         if code == -SIGKILL and signal.SIGTERM in self._sent:
@@ -221,7 +228,7 @@ def cause_of(code: int) -> str:
 
 
 def allow_files_for(count: int) -> None:
-    """Raise the limit of open files for so many crash logs, or raise ClusterError."""
+    """Raise the limit of open files so that `count` engines fit, or raise ClusterError."""
     needed_count = 2 * count + OTHER_FILES_COUNT
     allow_open_files(needed_count + 2 * count)  # see `Plan.output_files`
     if open_files_max() < needed_count:
@@ -385,7 +392,11 @@ def run_engine(
 
 
 def _library_parts(plan: Plan) -> LibraryParts | None:
-    """Return None unless the cluster is kept. Each slot has its own file."""
+    """Return the object that tells this engine's replacement which modules to import early.
+
+    Return None unless the cluster is kept from one `parallelz.map` to the next. Each slot has
+    its own file for that.
+    """
     if not plan.options.is_kept or (folder := endpoint_for(plan.info).runtime_dir) is None:
         return None
     return LibraryParts(plan.options, folder / f"imports-{os.environ.get(SLOT_VARIABLE)}.json")

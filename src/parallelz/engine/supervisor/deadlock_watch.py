@@ -1,6 +1,8 @@
-"""Ends a forked worker of a map that waits for a thread of the program, which it lacks.
+"""Kills a forked worker of a map that is deadlocked on a thread of the user's program.
 
-Its parent looks, and not the worker, because the waiting call may hold the GIL.
+A fork has only the thread that forked it, so a task that waits for another thread of the
+program would wait forever. The worker's parent does the checking, because the waiting call may
+hold the GIL.
 """
 
 from __future__ import annotations
@@ -33,11 +35,11 @@ class Watched(Protocol):
     pid: int
 
     def end(self, reason: str, now_s: float, /) -> None:
-        """Kill it."""
+        """Kill the worker, and record the reason for the error of its task."""
 
 
 class DeadlockWatch:
-    """Ends an engine if all threads of its task wait for each other at two looks in a row.
+    """Kills a worker if all threads of its task wait for each other in two checks in a row.
 
     If a signal handler could end the wait, the engine gets `SIGNAL_WAIT_MAX_S`.
 
@@ -55,7 +57,7 @@ class DeadlockWatch:
         self._waits: dict[int, tuple[list[str], float]] = {}  # and since when, by pid
 
     def tick(self, children: Iterable[Watched], now_s: float) -> float:
-        """Look if it is time; return when to look again."""
+        """Check the workers for deadlocks if a check is due; return when the next one is."""
         if now_s >= self._due_s:
             self._due_s = now_s + PERIOD_S
             before, self._waits = self._waits, {}

@@ -72,7 +72,11 @@ class _Progress(msgspec.Struct):
 
 
 class _Request(msgspec.Struct):
-    """Asks for an engine. It comes with a gate, a crash log and files for output."""
+    """The supervisor's message that asks the fork server for a new engine.
+
+    File descriptors travel with it: a socket on which the new engine waits for permission to
+    run, its crash log, and the files for its output.
+    """
 
     session_id: SessionId
     variables: dict[str, str]
@@ -95,7 +99,9 @@ class ForkServer:
         self._channel: socket.socket | None = None  # None: there is no server
 
     def start(self, plan: Plan, is_wanted: Callable[[], bool]) -> None:
-        """Start a server if it would save imports, and wait while `is_wanted`.
+        """Start the fork server if it would save imports, and wait until it is ready.
+
+        Give up as soon as `is_wanted` returns False.
 
         This process must have no socket or thread yet.
 
@@ -184,9 +190,10 @@ class ForkServer:
 
     @staticmethod
     def _ask(channel: socket.socket, request: _Request, files: Sequence[int]) -> int:
-        """Return the pid of the adopted engine; 0 if the server has ended.
+        """Ask the fork server for an engine; return its pid, or 0 if the server has exited.
 
-        The engine waits at a gate, so it never runs unless this process knows of it.
+        The new engine waits on a socket until this process has adopted it and read its pid. So
+        no engine ever runs without the supervisor knowing.
         """
         ours, theirs = socket.socketpair()
         with ours, theirs, adopting_orphans():
@@ -315,6 +322,6 @@ class _Server:
 
 
 def _import_checked(name: str) -> None:
-    """Import a module that the user has named."""
+    """Import a module of `preload`; raise NotShareable if it creates a random generator."""
     with contextlib.nullcontext() if is_library(name) else importing.without_new_generators():
         import_named(name)

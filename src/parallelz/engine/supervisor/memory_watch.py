@@ -57,7 +57,7 @@ class MemoryWatch:
         return OUT_OF_MEMORY + earlier
 
     def measure(self, children: Collection[Child]) -> EnginesMeasured:
-        """Return what engines use, and what is left."""
+        """Return the CPU and memory use of each engine, and the host's available memory."""
         before_bytes, usage, task_bytes = available_bytes(), {}, {}
         found = self._meter.measure([child.pid for child in children])
         for child in (each for each in children if each.pid in found):
@@ -86,7 +86,10 @@ def _enforce(limit: int, children: Collection[Child], now_s: float) -> None:
 
 
 def _held_before(child: Child, used_bytes: int) -> str:
-    """Return a sentence about what earlier tasks have left, if that is over a tenth."""
+    """Return a sentence for an out-of-memory error about what earlier tasks have left.
+
+    Return "" if they have left less than a tenth of `used_bytes` in the engine.
+    """
     if 10 * child.started.left_bytes < used_bytes:
         return ""
     return (

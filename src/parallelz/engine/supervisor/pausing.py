@@ -16,7 +16,10 @@ from parallelz.system.processes.descendants import Process
 
 
 class Pauser:
-    """Stops and continues engines together with a program; None: never."""
+    """Stops and continues engines whenever the user's program stops and continues.
+
+    If `program_pid` is None, engines are never paused.
+    """
 
     def __init__(self, program_pid: int | None) -> None:
         self._program_pid = program_pid
@@ -24,7 +27,10 @@ class Pauser:
         self._announced_until_s = -math.inf
 
     def follow(self, engine_pids: Collection[int], now_s: float) -> EnginesPaused | None:
-        """Look at the program; return what to tell the controller, if anything."""
+        """Pause the engines if the user's program is stopped, and resume them otherwise.
+
+        Return a message that tells the controller about the pause, or None if none is due.
+        """
         if self._program_pid is None or not job_control.is_stopped(self._program_pid):
             self.resume()
             return None

@@ -263,7 +263,10 @@ class Supervisor:
             self._stop_reason = "the process that started it is gone"
 
     def _is_wanted(self) -> bool:
-        """Return whether to go on starting, before there is a link or an engine."""
+        """Return whether the supervisor should still start engines, while imports are running.
+
+        It should not if its parent has exited, or if it was told to stop.
+        """
         self._check_parent()
         if self._orders_fd is not None and select.select([self._orders_fd], [], [], 0)[0]:
             self._take_orders(self._orders_fd)
@@ -271,7 +274,7 @@ class Supervisor:
         return not self._stop_reason
 
     def _may_wait(self) -> bool:
-        """Return whether there is still time for the depot to hand its values over."""
+        """Return whether the depot still has time to move its results to other hosts."""
         if self._stop_reason:
             self._stopped_s = min(self._stopped_s, time.monotonic())
         return time.monotonic() < self._stopped_s + self._plan.options.engine_grace_s
@@ -430,7 +433,7 @@ class Supervisor:
     def _report(
         self, child: Child, cause: str, code: int, link: PeerLink[ToSupervisor]
     ) -> None:
-        """Report a death, with the results that the controller may lack."""
+        """Tell the controller that an engine has died, with the results from its crash log."""
         started = child.started
         finished: list[TaskFinished] = []
         buffers: list[Buffer] = []

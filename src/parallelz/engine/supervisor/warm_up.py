@@ -16,7 +16,7 @@ from parallelz.transport.sockets import peer_info
 
 
 def warm_up(info: ConnectionInfo) -> None:
-    """Fill the caches that every engine needs."""
+    """Import modules and fill caches that every engine needs, before the engines are forked."""
     importlib.import_module("parallelz.engine.tasks.builtin_tasks")
     if not endpoint_for(info).unix_socket_path:
         importlib.import_module("parallelz.transport.zmq_client")

@@ -52,7 +52,11 @@ class ActorTable:
     def prepare(
         self, task: QueuedTask, factory: Callable[..., object], args: tuple[Any, ...]
     ) -> tuple[Callable[..., object], int, tuple[object, ...]]:
-        """Return the function, the kind and the arguments of a plain call for this task."""
+        """Translate a task that creates or calls an actor into an ordinary function call.
+
+        Return the function to call, the kind of call (`PLAIN`, perhaps with `SEEDED`), and its
+        arguments. A task that creates an actor also registers it here.
+        """
         if type(args[1]) is Create:
             args = (task.task_id, *args[1:])
             self.open[task.task_id] = _Actor(args[1], task.function)
@@ -68,14 +72,18 @@ class ActorTable:
         return function, PLAIN | SEEDED, (*args, index, actor.creation.seed)
 
     def closing_task(self, actor_id: TaskId) -> QueuedTask | None:
-        """Return a task in which to close an actor without its client; None if it is gone."""
+        """Return a made-up task in which the engine can close an actor on its own.
+
+        That is needed when no client sends such a task, for example because the engine exits.
+        Return None if the actor is closed already.
+        """
         if (actor := self.open.get(actor_id)) is None:
             self.report(ActorChanged(actor_id, is_open=False))
             return None
         return QueuedTask(session_of(actor_id), [-1], 1, actor.factory, b"")
 
     def find(self, actor_id: TaskId) -> _Actor:
-        """Return an open actor, or raise why there is none."""
+        """Return the open actor with this id, or raise an error that says why there is none."""
         if actor_id in self.open:
             return self.open[actor_id]
         unknown = RuntimeError("this actor was closed, or it was never created on this cluster")

@@ -50,7 +50,10 @@ PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 
 
 class LastTask(NamedTuple):
-    """A task whose outcome is not a plain result."""
+    """The task that has ended a fast loop over a batch, and needs a report of its own.
+
+    It has failed or printed something, for example.
+    """
 
     task: QueuedTask
     number: int  # from `CrashLog.add`
@@ -58,17 +61,21 @@ class LastTask(NamedTuple):
 
 
 def _is_large(pickled: Pickled | None) -> bool:
-    """Return whether a result is worth keeping on its host."""
+    """Return whether a pickled result is large enough to stay on this host, if asked to."""
     return isinstance(pickled, list) and sum(map(len, pickled)) >= INLINE_BYTES_MAX
 
 
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
-    """Return whether a result fits into a column."""
+    """Return whether a result is a float or a 64-bit integer, which is stored unpickled."""
     return type(value) is float or (type(value) is int and value.bit_length() < 64)
 
 
 def _row_of(defined: DefinedFunction, loaded: Loaded) -> Loaded:
-    """Return the arguments for a plain call that refers to `Rows`; None for others."""
+    """Return the real arguments of a call that only refers to rows of the map's shared data.
+
+    Return None if the function has no such `Rows`, or if the call has more than positional
+    arguments.
+    """
     if defined.rows is None or type(loaded) is not tuple:
         return None
     since_s = time.perf_counter()
@@ -82,7 +89,7 @@ def _no_room(pickled: Pickled) -> int:
 
 
 class _Writing(NamedTuple):
-    """How the next results get into a series."""
+    """Where and how the loop over a batch writes its next results into the crash log."""
 
     head: bytes | None = None
     kind: Any = None  # of its numbers
@@ -96,7 +103,7 @@ _NOT_LOADED: tuple[Any, Iterator[Loaded]] = (None, repeat(None))
 
 
 class BatchRunner:
-    """Runs many tasks that are alike.
+    """Runs the tasks of a batch, which call one function, in a loop with little overhead.
 
     Parameters
     ----------
@@ -152,7 +159,7 @@ class BatchRunner:
         return is_slice and not self._runner.tracing.expected
 
     def period_s(self, batch: QueuedBatch, queue: WorkQueue) -> float:
-        """Return for how long the first batch may run before results are sent."""
+        """Return for how many more seconds this batch may run before results must be sent."""
         results = self._results
         if not results:
             results.since_s = time.monotonic()  # before the I/O thread checks
@@ -164,7 +171,7 @@ class BatchRunner:
         return period_s - held_s
 
     def is_due(self, queue: WorkQueue) -> bool:
-        """Return whether the results in hand should be sent before more tasks run."""
+        """Return whether the unsent results should be sent before more tasks run."""
         first = queue.first()
         is_due = (
             first is None
@@ -180,14 +187,16 @@ class BatchRunner:
         return is_due
 
     def _times_s(self, queue: WorkQueue) -> tuple[float, float]:
-        """Return for how long results have been in hand, and that plus the waiting work."""
+        """Return the age of the unsent results, and that age plus the queue's expected time."""
         held_s = time.monotonic() - self._results.since_s
         return held_s, held_s + queue.waiting_count * self._task_s
 
     def run(self, batch: QueuedBatch, period_s: float = PERIOD_S) -> LastTask | None:
-        """Run the tasks of the first batch in the queue, for `period_s` at most.
+        """Run tasks from the first batch in the queue, for about `period_s` at most.
 
-        Return the last one if its outcome is not a plain result.
+        Ordinary results go straight into the crash log. The loop stops at a task that needs a
+        report of its own, for example because it has failed or printed something. Return that
+        task, or None if there was none.
         """
         first, before_count = len(batch.numbers) - batch.left_count, self._started.count
         goes_on = self._ended == (batch.session_id, id(batch.function), before_count)
@@ -225,10 +234,12 @@ class BatchRunner:
         return LastTask(task, number, outcome)
 
     def _prepare_pickler(self, *, goes_on: bool) -> None:
-        """Keep what the pickler has learned if this turn continues the last one.
+        """Reset the pickler for results, unless the next tasks continue the previous ones.
 
-        Learning takes as long as pickling several tables. Classes of the program are always
-        pickled again, because tasks may have changed them.
+        `goes_on` says that they have the same client and function. A pickler remembers how to
+        pickle the types that it has seen, and finding that out again takes as long as pickling
+        several tables. Classes of the program are always pickled again, because tasks may have
+        changed them.
         """
         now_s = time.monotonic()
         if self._pickler.classes or not goes_on or now_s - self._reset_s > PICKLER_AGE_S:
@@ -243,7 +254,11 @@ class BatchRunner:
         function: Any,  # noqa: ANN401 - with `calls`, from `_quick_calls`
         calls: Iterator[Loaded],
     ) -> tuple[int, Outcome | None]:
-        """Return the place that started last, and its outcome unless that is in a series."""
+        """Run tasks of a batch until the time is up, or one needs a report of its own.
+
+        Return the index in the batch of the last task that has started, and its outcome. The
+        outcome is None if the task's result is in the crash log already.
+        """
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
         dump, write, times_s = pickler.dump, log.write, log.completed_s
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
@@ -312,13 +327,14 @@ class BatchRunner:
         period_s: float,
         function: Callable[..., Any],
     ) -> tuple[int, Outcome | None] | None:
-        """Run tasks as `_run_each` does, while each turns numbers into a result like `_sample`.
+        """Run tasks that take and return only numbers, in a faster loop than `_run_each`.
 
-        It repeats that loop without the checks for other calls and results, and stores tuples
-        of numbers unpickled. Without it, a map of short tasks over such tuples takes twice as
-        long. A change to how a task starts or ends belongs in both.
+        Each result must have the same form as `_sample`, such as a float or a pair of integers.
+        The loop omits the checks for other calls and results, and stores tuples of numbers
+        unpickled. Without it, a map of short tasks over such tuples takes twice as long. A
+        change to how a task starts or ends belongs in both loops.
 
-        Return None if it cannot run these tasks.
+        Return what `_run_each` returns, or None if this loop cannot run these tasks.
         """
         runner, log, clock, kind = self._runner, self._started, time.time, type(self._sample)
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
@@ -380,7 +396,12 @@ class BatchRunner:
     def _begin(
         self, batch: QueuedBatch, place: int, started_s: float, value: object, data: Pickled
     ) -> _Writing:
-        """Begin a series with a result. Only the first of a turn may be one of numbers."""
+        """Start a new series of results in the crash log, with this result as its first.
+
+        `place` is the task's index in the batch, `value` is its result, and `data` is the
+        pickle of that. Return how the following results are to be written. Numbers are stored
+        unpickled only in a series that begins with the loop's first task.
+        """
         log, head, number = self._started, self._pickler.head, self._origin + place
         kind: Any = type(value) if place == self._first and _is_number(value) else None
         self._sample = value if kind or (place == self._first and codes_of(value)) else None
@@ -417,7 +438,11 @@ class BatchRunner:
         return segment.buffer(end - len(data), end)
 
     def _quick_calls(self, batch: QueuedBatch, place: int) -> tuple[Any, Iterator[Loaded]]:
-        """Return the function if it can be called directly, and the calls from `place` on."""
+        """Return a batch's function, and its unpickled arguments from index `place` on.
+
+        If the function needs preparing before each call, return None and an endless iterator of
+        None, so that each task goes through `Runner`.
+        """
         defined = batch.function
         if defined is None or defined.has_parts or (function := defined.reusable) is None:
             batch.calls = None  # they would fall behind their tasks
@@ -441,7 +466,11 @@ class BatchRunner:
         function: Callable[..., object],
         loaded: Loaded,
     ) -> object:
-        """Make a call that has more than positional arguments, or is not loaded yet."""
+        """Call the function for one task of a batch, where the fastest path does not apply.
+
+        That is so if the task has keyword arguments or a seed, or if `loaded` is None because
+        its arguments are not unpickled yet.
+        """
         call = None
         if loaded is not None:
             kind, args, kwargs = call = (
@@ -466,7 +495,7 @@ class BatchRunner:
     def _concluded(
         self, task: QueuedTask, value: object, pickled: Pickled | None, started_s: float
     ) -> Outcome:
-        """Return the outcome of a task that has output, or whose result stays here."""
+        """Build a separate report for a task that has output, or whose result stays here."""
         head = self._pickler.head
         if pickled is None:  # it would have been a cell
             pickled, head = pickle.dumps(value), b""

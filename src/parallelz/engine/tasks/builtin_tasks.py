@@ -31,12 +31,18 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
 
 
 def retain_setups(clients: list[str], pools: list[str]) -> None:
-    """Free the setups that nobody needs any more; see `SetupStack.retain`."""
+    """Free what initializers have set up, except for these clients and pools.
+
+    The details are in `SetupStack.retain`.
+    """
     setups.retain(clients, pools)
 
 
 def name_worker(first_id: int = 0) -> None:
-    """Name this engine as a worker of a pool whose first engine has this id."""
+    """Name this process like a worker of `multiprocessing.Pool`, such as "PoolWorker-1".
+
+    `first_id` is the id of the pool's first engine, which gets the number 1.
+    """
     inheriting.name_worker(lenders[0].engine_id - first_id + 1)
 
 
@@ -115,11 +121,18 @@ def names(namespace: Namespace) -> list[str]:
 
 
 def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[str]]:
-    """Return what completions replace before a column of a line, and the completions."""
+    """Return the text before the cursor that tab completion replaces, and the candidates.
+
+    `column` is the position of the cursor in `line`.
+    """
     fragment, texts = current_shell().complete(None, line, column)
     return str(fragment), list(map(str, texts))
 
 
 def debug(namespace: Namespace, task_id: str, theme: str) -> str:
-    """Open the debugger on a failed task; see `Debugging.post_mortem`."""
+    """Open the debugger on a failed task; return why that is impossible, or "".
+
+    An empty `task_id` means the task that failed last. `theme` names the colours of the user's
+    IPython.
+    """
     return debugging.post_mortem(task_id, theme)

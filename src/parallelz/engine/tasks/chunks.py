@@ -40,7 +40,11 @@ class ChunkCaller:
         *,
         return_exceptions: bool,
     ) -> list[object]:
-        """Return the results of the items; coroutines among them run together."""
+        """Call the function for each item of a chunk, and return the results.
+
+        `sequences` has one sequence for each parameter, as for the built-in `map`. If the calls
+        return coroutines, these run concurrently.
+        """
         self.items = iter(sequences[0])
         try:
             columns = (self.items, *sequences[1:])
@@ -57,12 +61,12 @@ class ChunkCaller:
             self.items = iter(())
 
     def take_earlier_values(self) -> list[object] | None:
-        """Return the results before the item that has just failed; None if none has."""
+        """Return a chunk's results from before its failed item; None if no item has failed."""
         earlier, self._earlier_values = self._earlier_values, None
         return earlier
 
     def disown(self) -> None:
-        """Run no further item, in a process that the running one has forked."""
+        """Skip the chunk's remaining items, in a process that the running item has forked."""
         self._is_forked = True
         deque(self.items, maxlen=0)
 

@@ -1,9 +1,10 @@
 """Decides how long an engine collects results before it sends them.
 
 Each message wakes the controller and a client, which costs as much as hundreds of short tasks.
-So the controller names a period with each batch (`core.credit`). But it sends more tasks only
-when it gets results. So an engine that was idle reports when half of its work is done. From
-then on, it reports at the end of each batch, because the next one is already on its way.
+So with each batch, the controller says how long the engine may collect results (`core.credit`).
+But the controller sends more tasks only when it gets results. So an engine that was idle
+reports when half of its work is done. From then on, it reports at the end of each batch,
+because the next one is already on its way.
 """
 
 from __future__ import annotations
@@ -31,5 +32,9 @@ def period_s(work_s: float, allowed_s: float, *, was_idle: bool) -> float:
 
 
 def is_worth_a_report(held_s: float, work_s: float) -> bool:
-    """Return whether to report at the end of a batch, before the period is over."""
+    """Return whether to send results at the end of a batch, before the time limit for that.
+
+    `held_s` is how long the engine has collected results. `work_s` is that time plus the
+    expected duration of the queued tasks.
+    """
     return held_s >= max(SHARE_MIN * work_s, PERIOD_S)

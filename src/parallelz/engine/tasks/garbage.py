@@ -22,14 +22,21 @@ SHORT_FACTOR = 4
 
 
 class Garbage:
-    """Decides when a collection is worth its time, in a process of this size and limit."""
+    """Decides when a run of the garbage collector between two tasks is worth its time.
+
+    `size` is the memory that the process uses at first, and `limit` is the most that it may
+    use, both in bytes.
+    """
 
     def __init__(self, size: int, limit: float = math.inf) -> None:
         self._clean_bytes, self._limit = size, limit
         self._collect_s = 0.0
 
     def collect_if_grown(self, size: int, now_s: float) -> int:
-        """Return the size of the process after a collection, or `size` if none is needed."""
+        """Collect garbage if the process has grown enough; return its size in bytes.
+
+        `size` is its size now, which is returned unchanged if no collection is due.
+        """
         self._clean_bytes = min(self._clean_bytes, size)
         growth = size - self._clean_bytes
         is_due = growth > GROWTH_BYTES and (
@@ -40,7 +47,7 @@ class Garbage:
         return self.collect() if is_due else size
 
     def collect(self) -> int:
-        """Free all garbage; return the size afterwards."""
+        """Run the garbage collector; return the size of the process afterwards, in bytes."""
         cpu_s = time.thread_time()
         free_garbage()
         self._collect_s = time.monotonic() + PAUSE_FACTOR * (time.thread_time() - cpu_s)
@@ -49,11 +56,11 @@ class Garbage:
 
 
 def free_garbage() -> None:
-    """Collect, and give the freed memory back to the system."""
+    """Run the garbage collector, and give the freed memory back to the system."""
     gc.collect()
     find_malloc_trim()(0)
 
 
 def is_short(nbytes: int) -> bool:
-    """Return whether the host would miss so much memory, if each engine held it."""
+    """Return whether the host would run short of memory if each engine held `nbytes` more."""
     return available_bytes() < (SHORT_FACTOR + usable_core_count()) * nbytes

@@ -26,7 +26,7 @@ IMPORT_WAIT_S = 60.0  # some packages take long, but one may also hang
 
 
 class Interrupts:
-    """Sends the signals, and has their handlers.
+    """Interrupts tasks: sends signals to the engine's main thread, and handles them there.
 
     Parameters
     ----------
@@ -42,7 +42,10 @@ class Interrupts:
         self._is_sigint_pending = False
 
     def request(self, task_id: TaskId, run: int, grace_s: float = 0.0) -> None:
-        """Interrupt a run of a task; called from any thread. See `InterruptTask`."""
+        """Ask to interrupt one attempt at a task, now or when it starts; for any thread.
+
+        `run` is the number of that attempt. `grace_s` is how long the task has to end.
+        """
         self._runner.to_interrupt.put((task_id, run), grace_s)
         self.due_s = 0.0
         self._waker.wake()
@@ -54,7 +57,7 @@ class Interrupts:
         signal_main_thread(signal.SIGINT)
 
     def tick(self) -> None:
-        """Send the signal, and again until the task obeys.
+        """Send the interrupt signal to the main thread, and repeat it until the task stops.
 
         If it arrives just before a system call that waits, Python notices it only afterwards.
         The same holds for SIGINT, whose handler then runs when this signal ends the wait.
@@ -105,7 +108,9 @@ def _is_importing_package(innermost: FrameType | None) -> bool:
 
 
 class Grace:
-    """The time between SIGTERM and the engine's exit, for a checkpoint. For the I/O thread.
+    """The grace period after SIGTERM, in which a task can save its work before the exit.
+
+    Only the I/O thread uses it.
 
     Whoever sent the signal decides how long: the batch system or the supervisor kills the
     engine. A task that can make no use of the time, without a handler or a program, gets none.
@@ -127,7 +132,7 @@ class Grace:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the task's handler or its programs may still be writing."""
+        """Whether the task's SIGTERM handler or its subprocesses may still be saving work."""
         if time.monotonic() >= self._end_s:
             return False
         if self._programs is None:

@@ -1,4 +1,4 @@
-"""Leaves large results with the host's depot, if the controller has asked for that."""
+"""Stores large results on this host instead of sending them, if the controller asks for it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ VANISHED_DELAY_S = 0.5  # so that the controller hears of a vanished input befor
 
 
 class KeptResults:
-    """The tasks whose results stay here. Both threads of the engine receive such orders."""
+    """Knows which tasks must leave their results on this host, and stores those results.
+
+    The controller's orders for that arrive in both threads of the engine.
+    """
 
     def __init__(self, files: ValueFiles, report: Callable[[Message], None]) -> None:
         self.files = files
@@ -41,7 +44,7 @@ class KeptResults:
         self._required_ends: dict[str, int] = {}  # by client: no later task has keep=True
 
     def add(self, order: KeepResults) -> None:
-        """Note an order, which may arrive while its task is running."""
+        """Record the controller's order to keep results; it may arrive while the task runs."""
         with self._changed:
             self._orders.append(order)
             if order.is_required:
@@ -52,7 +55,7 @@ class KeptResults:
             self._changed.notify()
 
     def is_required(self, task: QueuedTask) -> bool:
-        """Return whether a task has ``keep=True``, so that even a small buffer stays."""
+        """Return whether a task has ``keep=True``, so that even small results stay here."""
         if task.number >= self._required_ends.get(task.session_id, 0):
             return False
         with self._changed:
@@ -67,7 +70,11 @@ class KeptResults:
         return None
 
     def stored(self, task: QueuedTask, outcome: Outcome) -> Outcome:
-        """Return the outcome to report: with markers in place of its buffers, if they stay."""
+        """Store a large result on this host if that was ordered; return what to report.
+
+        In the returned outcome, small references to the stored file replace the result's
+        buffers. Any other result is returned unchanged.
+        """
         finished, buffers = outcome
         if finished.status != "ok":
             return self._unless_vanished(task, finished), buffers
@@ -96,7 +103,11 @@ class KeptResults:
     def _store(
         self, task: QueuedTask, order: KeepResults, buffers: Sequence[Buffer], nbytes: int
     ) -> list[bytes]:
-        """Return the markers of a result. If it must stay, wait while room is being made."""
+        """Write a result's buffers to a file on this host; return references to them.
+
+        If the task has ``keep=True`` and there is no room, ask the controller to make room, and
+        try again.
+        """
         key, pause_s = key_of(task.task_id, secrets.token_hex(16)), ROOM_PAUSES_S[0]
         first, heard_s = order, time.monotonic()
         while True:
@@ -118,7 +129,10 @@ class KeptResults:
                     order, heard_s = latest, time.monotonic()
 
     def _unless_vanished(self, task: QueuedTask, failed: TaskFinished) -> TaskFinished:
-        """Return a refusal instead of a failure, if the file of an input has vanished."""
+        """Turn a task's failure into a request to run it again, if an input's file is gone.
+
+        Return any other failure unchanged.
+        """
         keys = vanished_keys([*task.buffers, *(b for each in task.inputs for b in each[1])])
         for key in keys:
             self._report(CopyLost(key, "its file was removed"))

@@ -35,7 +35,11 @@ class KilledPrograms:
         return OomCounter()
 
     def install(self) -> None:
-        """Start looking. Tasks raise all kinds of errors about a status, or none."""
+        """Start checking the exit status of each subprocess for a kill for lack of memory.
+
+        The task's exception cannot tell that, because tasks raise all kinds of errors about a
+        status, or none.
+        """
         if OOM_STATUSES:
             internals.call_after_programs(self._note_end)
 
@@ -44,7 +48,10 @@ class KilledPrograms:
             self._note_kill(program)
 
     def note_start(self, program: object) -> None:
-        """Record the kernel's figures before a program starts."""
+        """Record the count of out-of-memory kills and the peak size of children so far.
+
+        Call this before a subprocess starts, so that the figures can be compared at its end.
+        """
         if OOM_STATUSES:
             vars(program)["_memory_before"] = self._counter.read(), largest_child_bytes()
 
@@ -55,11 +62,15 @@ class KilledPrograms:
             self.has_any, self._nbytes = True, largest if largest > before[1] else 0
 
     def size(self, sampled_bytes: int) -> int:
-        """Return what the victim had reached. The system only remembers the largest ever."""
+        """Return how many bytes the killed subprocess had reached.
+
+        The system only remembers the peak of the largest child ever. If that was another one,
+        return `sampled_bytes`, the engine's own measurement.
+        """
         return self._nbytes or sampled_bytes or 1
 
     def explanation(self, sampled_bytes: int) -> str:
-        """Return a note for the error of the task."""
+        """Return a note for the task's error: that its subprocess ran out of memory."""
         return (
             "The kernel killed a program of this task, because the system ran out of memory."
             f" It had reached at least {size_text(self.size(sampled_bytes))}, and the limit for"

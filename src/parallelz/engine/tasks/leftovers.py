@@ -1,7 +1,7 @@
-"""Keeps what tasks leave in an engine from taking the memory of later tasks.
+"""Keeps the memory that tasks leave in an engine from crowding out later tasks.
 
-What remains after the `garbage` is collected are frames that are kept for the debugger,
-variables, or a leak.
+The module `garbage` frees reference cycles. The memory that remains after that is in frames
+that are kept for the debugger, in variables, or in a leak.
 """
 
 from __future__ import annotations
@@ -105,13 +105,15 @@ class Leftovers:
 
 
 def _passing_bytes() -> int:
-    """Return what the latest task needed only while it ran, and the shared memory in use."""
+    """Return how much more memory the last task needed at its peak, plus shared memory."""
     pages = own_pages()
     return pages.peak - pages.total + pages.shared
 
 
 class Leak:
-    """Tells from an engine's sizes between tasks whether it is about to exceed its limit.
+    """Predicts from an engine's sizes between tasks whether a leak will exceed its limit.
+
+    A *step* is a growth of more than 1 % of the limit.
 
     A model that is loaded once is no leak, so the smaller of the last two steps counts.
     """
@@ -122,22 +124,30 @@ class Leak:
         self._step = 0
 
     def has_grown(self, size: int) -> bool:
-        """Return whether this size is another step."""
+        """Return whether `size` exceeds the recorded size by over 1 % of the memory limit."""
         return size > self._size + STEP_SHARE * self._limit
 
     def is_critical(self, size: int, passing_bytes: int) -> bool:
-        """Return whether a task like the last would not fit after two more steps."""
+        """Return whether the engine would exceed its limit if it grew twice more as it has.
+
+        `size` is its size between tasks, and `passing_bytes` is what a task needs on top of
+        that while it runs.
+        """
         step = min(self._step, size - self._size) if self.has_grown(size) else 0
         return step > 0 and size + passing_bytes + 2 * step > self._limit
 
     def note(self, size: int) -> None:
-        """Record a size."""
+        """Record the engine's size, and by how much it has grown, if the growth is notable."""
         if self.has_grown(size):
             self._size, self._step = size, size - self._size
 
 
 class Variables:
-    """Knows which names a replacement would get again, from startup code and initializers."""
+    """Tells whether replacing this engine would lose variables that users have set on it.
+
+    Variables from startup code and initializers are safe, because a replacement gets them
+    again.
+    """
 
     def __init__(self) -> None:
         self._restored = self._before_step = self._present()
@@ -145,7 +155,7 @@ class Variables:
         after_step.append(self._end_step)
 
     def would_be_lost(self) -> bool:
-        """Return whether users have set any other name."""
+        """Return whether the engine has variables that its replacement would not get again."""
         return not self._present() <= self._restored
 
     def _present(self) -> set[tuple[str, int]]:

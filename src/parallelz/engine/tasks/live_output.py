@@ -17,7 +17,7 @@ LIVE_KEPT_BYTES_MAX = 4 * 1024 * 1024  # the same in bytes, so that a flood cann
 
 
 class LiveSender:
-    """Collects news for a moment, and sends them on `control`.
+    """Collects a running task's output for a moment, and then sends it to the controller.
 
     Parameters
     ----------
@@ -32,7 +32,7 @@ class LiveSender:
         self.due_s = math.inf
 
     def send_soon(self) -> None:
-        """Send the news without collecting more; called from any thread."""
+        """Send the task's new output now, without waiting for more; called from any thread."""
         self.due_s = 0.0
         self._waker.wake()
 

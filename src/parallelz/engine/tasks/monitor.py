@@ -1,8 +1,9 @@
-"""Follows what a task does outside Python: its programs, descriptors, memory and directory.
+"""Watches what a task does outside Python: its subprocesses, output, memory and directory.
 
-The main thread looks after each task, and the I/O thread while a long task is running. A look
-costs a few system calls, which the shortest items of a map cannot afford. After a few such
-items, the main thread only looks after each turn, unless an item starts a program or runs long.
+The main thread checks these after each task, and the I/O thread does while a long task is
+running. A check costs a few system calls, which the shortest items of a map cannot afford.
+After a few such items, the main thread only checks after each *turn*, a sequence of items that
+run back to back, unless an item starts a subprocess or runs long.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _HELPERS = ("multiprocessing.forkserver", "resource_tracker")  # later tasks nee
 
 
 class TaskMonitor:
-    """Adds to the output of each task, and ends the programs of one that is stopped.
+    """Collects a task's low-level output and peak memory, and ends its subprocesses on a stop.
 
     Parameters
     ----------
@@ -98,7 +99,11 @@ class TaskMonitor:
         self._probes: list[tuple[Callable[[], bytes], bytes]] = []
 
     def install(self, owner: str) -> None:
-        """Make the programs that tasks start recognisable."""
+        """Start tracking the subprocesses of tasks, by hooks and an environment variable.
+
+        `owner` is the value of that variable. It identifies this engine even in a daemon that
+        has left its parent.
+        """
         self._owner = os.environ[descendants.OWNER_VARIABLE] = owner
         self.adopt()
         after_step.append(self.adopt)
@@ -143,10 +148,11 @@ class TaskMonitor:
     # -- the main thread -------------------------------------------------------------------
 
     def begin(self, function: object = None, period_s: float = 0.0) -> None:
-        """Prepare for a single task, or for a turn of items that call `function`.
+        """Prepare to watch a single task, or a sequence of map items that call `function`.
 
-        Items need no look sooner than their results are due, `period_s`, unless they may start
-        programs, whose memory only a look can measure.
+        The engine sends the items' results after `period_s`, so the I/O thread need not check
+        them sooner. It does if they may start subprocesses, whose memory only a check can
+        measure.
         """
         if function is None or function is not self._function:
             self._function, self._short_count = function, 0
@@ -165,13 +171,13 @@ class TaskMonitor:
             self.on_work()
 
     def attend(self) -> None:
-        """Look after the running task when it ends; called from any thread."""
+        """Make sure that the running task is fully checked at its end; for any thread."""
         self._may_glance = False
         if self._end not in self._after_task:
             self._after_task.append(self._end)
 
     def note_error(self, error: BaseException) -> None:
-        """Look after a task that has raised, and end its programs if one of them timed out.
+        """Handle a task's exception: after a subprocess's timeout, end all its subprocesses.
 
         `subprocess.run` has killed only its own child, which is often just a shell.
         """
@@ -184,13 +190,20 @@ class TaskMonitor:
                 error.add_note(self._killed.explanation(self._peak_bytes))
 
     def end_turn(self) -> None:
-        """Log text whose item is unknown, and then look after each item of this function."""
+        """Check for output that C code or subprocesses wrote during a sequence of short items.
+
+        Nobody knows which item wrote it, so it goes to the log. From then on, each item of this
+        function is checked.
+        """
         if self._end not in self._after_task and output.read_descriptors(is_last=True):
             self._short_count = -math.inf
             self.attend()
 
     def adopt(self) -> None:
-        """Take the programs and the directory so far as the engine's, and not the task's."""
+        """Treat the existing subprocesses and the current directory as the engine's own.
+
+        They then do not count as the work of the running task or the next one.
+        """
         self._began_s, self._earlier_pid = clock(), descendants.latest_pid()
         self.directory = working_directory()
         self._end_rest()
@@ -271,10 +284,14 @@ class TaskMonitor:
 
     @contextlib.contextmanager
     def stopping(self, graces_s: Mapping[Any, float]) -> Iterator[None]:
-        """End the programs of the running task if it has a grace; the block interrupts it.
+        """End the running task's subprocesses, while the block interrupts the task itself.
 
-        They are found first, because `subprocess.run` kills only its own child. They get the
-        signal afterwards, so that the task cannot take their end for a result.
+        `graces_s` has the grace period of each task that must stop. Nothing is ended if the
+        running task is not in it.
+
+        The subprocesses are found before the block, because `subprocess.run` kills only its own
+        child. They get SIGTERM after the block, so that the task cannot take their exit for a
+        result.
         """
         with self._lock:
             self.attend()
@@ -289,7 +306,7 @@ class TaskMonitor:
             self._ending += descendants.send(programs, signal.SIGTERM)
 
     def tick(self) -> float:
-        """Look after a long task; return in how many seconds to call this again."""
+        """Read a long task's output and measure its memory; return seconds to the next call."""
         if not self._lock.acquire(blocking=False):  # the main thread may wait for programs
             return PERIOD_S
         try:
@@ -333,7 +350,7 @@ class TaskMonitor:
             return descendants.send(programs, signal.SIGTERM)
 
     def kill_programs(self) -> None:
-        """Kill the programs of the running task, because the engine exits in its midst."""
+        """Kill the running task's subprocesses, because the engine exits during that task."""
         descendants.wait_or_kill(descendants.send(self._programs(), signal.SIGTERM), PERIOD_S)
 
     def _measure(self, programs: list[Process]) -> None:
@@ -342,7 +359,11 @@ class TaskMonitor:
         self._file_bytes = max(self._file_bytes, own_pages().of_files)
 
     def _programs(self, *, finds_daemons: bool = True) -> list[Process]:
-        """Return the processes of the running task; an earlier server's are not among them."""
+        """Return the processes that the running task has started, and their descendants.
+
+        A server that an earlier task has started is not among them, and neither are its
+        children.
+        """
         # A search reads every process of the host. If hundreds of cancelled engines do that at
         # once, they overrun their grace and are killed.
         if not (self._has_programs or may_have_child() or descendants.may_have_had_child()):

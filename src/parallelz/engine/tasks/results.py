@@ -50,7 +50,7 @@ class _Report(msgspec.Struct, gc=False):
 
 
 class LoggedResults:
-    """The results of a series, which stay in the crash log until any thread takes them out.
+    """The results of consecutive short tasks, which wait in the crash log until they are sent.
 
     Parameters
     ----------
@@ -80,7 +80,7 @@ class LoggedResults:
         return self._log.last_completed(self._next, self._series.first + len(self._numbers) - 1)
 
     def take(self) -> _Report:
-        """Take out all results, of which there must be some."""
+        """Return one message with all results not taken yet; there must be at least one."""
         series, first, last = self._series, self._next, self._last
         self._next = last + 1
         numbers = self._numbers[first - series.first : self._next - series.first]
@@ -105,7 +105,7 @@ class LoggedResults:
 
 
 def _joined(reports: list[_Report]) -> Iterator[_Report]:
-    """Join the plain results of single tasks; the controller needs less time for them then."""
+    """Merge the reports of consecutive successful tasks, which saves the controller time."""
     for kind, group in groupby(enumerate(reports), lambda pair: _kind_of(*pair)):
         alike = [report for _, report in group]
         if kind is None or len(alike) == 1:
@@ -120,7 +120,11 @@ def _joined(reports: list[_Report]) -> Iterator[_Report]:
 
 
 def _kind_of(place: int, report: _Report) -> tuple[SessionId, int, int] | None:
-    """Return what neighbours must have in common to be joined; None: this one stays alone."""
+    """Return a key that is equal for neighbouring reports that can share one message.
+
+    `place` is the report's index in its list. Return None if the report must travel alone,
+    because it has an error, output or buffers.
+    """
     end = report.message
     if type(end) is not TaskFinished or end.status != "ok" or end.outputs or report.buffers:
         return None
@@ -128,13 +132,15 @@ def _kind_of(place: int, report: _Report) -> tuple[SessionId, int, int] | None:
 
 
 def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
-    """Return the `numbers` of a message."""
+    """Return task numbers as a list, or [] if they are consecutive and need no listing."""
     in_a_row = range(numbers[0], numbers[0] + len(numbers))
     return [] if isinstance(numbers, range) or [*numbers] == [*in_a_row] else [*numbers]
 
 
 class Results:
-    """Finished tasks: first in hand, then put on a link, at last acknowledged.
+    """The engine's results, from the end of their task until the controller acknowledges them.
+
+    A result is *in hand* while it has not been sent yet.
 
     Parameters
     ----------
@@ -173,7 +179,7 @@ class Results:
         buffers: Sequence[Buffer] = (),
         now_s: float | None = None,
     ) -> None:
-        """Add a result to those in hand."""
+        """Add a task's result to those that wait to be sent."""
         with self._lock:
             self._close_latest()
             if not self._in_hand:
@@ -183,7 +189,10 @@ class Results:
             self.hold_buffers = True
 
     def begin(self, latest: LoggedResults | None) -> None:
-        """Add results to those in hand that are still to come; None: no more will."""
+        """Register a series in the crash log, whose results are sent as they appear there.
+
+        The previous series ends. With None, no new one begins.
+        """
         with self._lock:
             self._close_latest()
             self._latest = latest
@@ -200,7 +209,7 @@ class Results:
         return self.since_s + self.extra_s + RESCUE_S
 
     def __bool__(self) -> bool:
-        """Return whether any result is in hand."""
+        """Return whether any result waits to be sent."""
         return bool(self._in_hand or self._latest)
 
     def put_on(self, link: LinkEnd[ToEngine]) -> None:
@@ -219,7 +228,7 @@ class Results:
             self._put[link.link].append((link.sender.put_count, reports))
 
     def put_at_once(self, start: int, message: TaskFinished, link: LinkEnd[ToEngine]) -> None:
-        """Put a result without buffers on a link while no other is in hand.
+        """Send one result without buffers on a link, when no other result is waiting.
 
         Parameters
         ----------
@@ -251,7 +260,7 @@ class Results:
         return True
 
     def unsettled(self) -> bool:
-        """Return whether the controller may lack any result."""
+        """Return whether any result is unsent, or not yet acknowledged by the controller."""
         return bool(self or self._put["bulk"] or self._put["control"])
 
     def unacknowledged(self, name: LinkName) -> list[Item]:

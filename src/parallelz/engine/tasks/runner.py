@@ -169,7 +169,7 @@ class Runner:
     def conclude(
         self, task: QueuedTask, data: bytes, buffers: Sequence[Buffer], started_s: float
     ) -> Outcome:
-        """Return the outcome of a task whose result is pickled, and end its output."""
+        """Stop capturing output, and return a task's report with its pickled result."""
         task_id, ended_s, outputs = task.task_id, time.time(), output.end()
         finished = TaskFinished(
             task_id, "ok", started_s, ended_s, data, len(buffers), None, outputs, run=task.run
@@ -211,7 +211,7 @@ class Runner:
         return _failure(task, started_s, _named(error))
 
     def run_call(self, call: MainThreadCall[Any]) -> None:
-        """Call the function, unless it was cancelled."""
+        """Run a call that another thread has queued, unless it was cancelled."""
         if not call.future.set_running_or_notify_cancel():
             return
         self.monitor.adopt()
@@ -270,17 +270,20 @@ class Runner:
         return self._running_key() in self.to_interrupt
 
     def is_to_interrupt(self, task: QueuedTask) -> bool:
-        """Return whether this run must be interrupted, and forget the order."""
+        """Return whether this attempt at a task must be interrupted, and forget that order."""
         key = (task.task_id, task.run)
         return self.to_interrupt.pop(key, None) is not None
 
     def obey_interrupt(self, task: QueuedTask) -> None:
-        """Raise KeyboardInterrupt if this run must be interrupted."""
+        """Raise KeyboardInterrupt if this attempt at a task must be interrupted."""
         if self.is_to_interrupt(task):
             raise KeyboardInterrupt
 
     def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901, PLR0912
-        """Call the function of a task, whose arguments may be `loaded`; return its value."""
+        """Call the function of a task, and return its value.
+
+        `loaded` has the task's arguments if the caller has unpickled them already.
+        """
         if task.function is None:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
         if self._observer is not None and self._observer.function is not task.function:
@@ -340,7 +343,10 @@ class Runner:
     def _load(
         self, task: QueuedTask, defined: DefinedFunction, loaded: Call | None
     ) -> tuple[Callable[..., object], Call]:
-        """Return the function of a task and its call, with the copies that the task gets."""
+        """Return a task's function and its unpickled arguments, ready for the call.
+
+        If the task must have its own or writable copies of some data, they are made here.
+        """
         since_s = time.perf_counter()
         function = defined.resolve(setups)  # first, because modules may come with it
         kind, args, kwargs = loaded or load_call(task, defined)
@@ -410,7 +416,11 @@ class Runner:
 
 
 def _text_of_item(arguments: Sequence[Any], item: int) -> str:
-    """Describe the arguments of a call, or of one item if they are the columns of a chunk."""
+    """Return a text that shows the arguments of a failed call, for its error message.
+
+    For a chunk, `arguments` has one sequence per parameter, and `item` is the index of the item
+    that has failed. For a single call, `item` is negative.
+    """
     if item >= 0:
         arguments = [next(itertools.islice(each, item, None), None) for each in arguments]
     return sendable_text(arguments_text(arguments))
@@ -459,7 +469,11 @@ def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
 
 
 def note_copy(function: DefinedFunction, since_s: float) -> None:
-    """Count the time for the data of a map's task, and tell the client if it is too much."""
+    """Add the time since `since_s` to the time spent on copying data for a map's tasks.
+
+    If copying takes too large a share of the map's time, tell the client, which can warn the
+    user.
+    """
     if function.copies and (share := function.copy_time.add(since_s)):
         output.add_facts(copy_share=share)
 

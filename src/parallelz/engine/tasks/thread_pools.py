@@ -73,7 +73,11 @@ def _resize(count: int, by_library: dict[str, int], torch_count: int) -> None:
 
 @functools.lru_cache(maxsize=1)
 def native_pools(_module_count: int) -> list[Any]:
-    """Return the BLAS and OpenMP libraries; the slow search is repeated after imports."""
+    """Return threadpoolctl's controllers for the loaded BLAS and OpenMP libraries.
+
+    The search is slow, so its result is cached. Callers pass ``len(sys.modules)``, so that it
+    is repeated after an import.
+    """
     from threadpoolctl import ThreadpoolController
 
     with warnings.catch_warnings(action="ignore"):  # about several OpenMP libraries

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Tracing:
-    """Knows which of the next tasks belong to a trace.
+    """Knows which of the next tasks belong to an OpenTelemetry trace, and records their spans.
 
     Attributes
     ----------
@@ -30,13 +30,13 @@ class Tracing:
         self._is_used = False
 
     def expect(self, message: TraceTasks) -> None:
-        """Record the span of a caller."""
+        """Record that these tasks belong to a trace, with the caller's span as their parent."""
         end = message.first_number + message.count
         for number in range(message.first_number, end):
             self.expected.put(task_id_of(message.session_id, number), message)
 
     def call(self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
-        """Run a task in its own span, if its caller has one and this engine can."""
+        """Return ``function(task)``, inside an OpenTelemetry span if the task is traced."""
         message = self.expected.pop(task.task_id, None)
         if message is None:
             return function(task)

@@ -40,7 +40,10 @@ REMEMBERED_COUNT_MAX = 200_000  # several times what is placed on an engine at o
 
 @dataclass(slots=True)  # its fields are set faster than those of a `Struct`
 class QueuedTask:
-    """A task that starts. `function` is None if the engine never received its definition."""
+    """One task, taken from the queue to run.
+
+    `function` is None if the engine never received its definition.
+    """
 
     session_id: SessionId
     numbers: Sequence[int]  # of its batch
@@ -55,12 +58,12 @@ class QueuedTask:
 
     @property
     def number(self) -> int:
-        """The number of the task."""
+        """The task's number among those of its client, which is the last part of its id."""
         return self.numbers[self.place]
 
     @property
     def start(self) -> int:
-        """How many tasks the engine had started before."""
+        """How many tasks the engine had started before this one."""
         return self.first_start + self.place
 
     @property
@@ -70,7 +73,10 @@ class QueuedTask:
 
 
 class QueuedBatch(msgspec.Struct, gc=False):
-    """Tasks of a client that wait. Only a single task has buffers and inputs."""
+    """Queued tasks of one client that call the same function.
+
+    Only a batch of one task can have `buffers` and `inputs`.
+    """
 
     session_id: SessionId
     numbers: Sequence[int]  # of all tasks
@@ -122,7 +128,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
         return length_hint(self.places)
 
     def task(self, place: int, *, is_loaded: bool = True) -> QueuedTask:
-        """Return a task that was taken out; without its arguments unless `is_loaded`."""
+        """Return the task at index `place`, with its pickled arguments only if `is_loaded`."""
         data, frames = payload_of(self.items[place] if is_loaded else b"")
         return QueuedTask(
             self.session_id,
@@ -138,7 +144,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
         )
 
     def part(self, start: int, end: int) -> QueuedBatch:
-        """Return a batch of the tasks at these places, none of which have started."""
+        """Return a new batch with the tasks from index `start` up to `end`, none started."""
         numbers, items = self.numbers[start:end], self.items[start:end]
         places = iter(range(end - start))
         return replace(self, numbers=numbers, items=items, places=places, calls=None)
@@ -155,7 +161,7 @@ class Started(msgspec.Struct, gc=False):
 
 
 class LatestStarts:
-    """Answers which run of a task was started last, for the latest tasks.
+    """Remembers, for recent tasks, which attempt at each this engine has started last.
 
     Starts are frequent and queries are rare. So a start only records its batch, and a query
     indexes the batches.
@@ -179,7 +185,10 @@ class LatestStarts:
                 self._new_count -= len(self._new.popleft().numbers)
 
     def run_of(self, session_id: SessionId, number: int) -> int:
-        """Return the last run of a task that was started; 0: none, or long ago."""
+        """Return the number of the last attempt at a task that has started on this engine.
+
+        Return 0 if none has started, or if that was too long ago to remember.
+        """
         if self._new:
             self._index()
         (block, bit), last = divmod(number, BLOCK_BITS), 0
@@ -235,7 +244,7 @@ class WorkQueue:
                 self._sender_id = controller_id
 
     def _unrevoked(self, batches: Iterable[QueuedBatch]) -> list[QueuedBatch]:
-        """Return batches, none of whose tasks have started, without the revoked ones."""
+        """Return these unstarted batches without the tasks that the controller has revoked."""
         parts: list[QueuedBatch] = []
         for batch in batches:
             start = 0
@@ -247,17 +256,18 @@ class WorkQueue:
         return parts
 
     def _is_revoked(self, key: tuple[SessionId, int], run: int) -> bool:
-        """Return whether a run that has arrived is revoked."""
+        """Return whether the controller has revoked attempt number `run` at this task."""
         last_run = self._revoked.get(key, 0)
         if last_run == run:
             del self._revoked[key]  # earlier runs have arrived, and each arrives only once
         return last_run >= run
 
     def begin(self, controller_id: str) -> tuple[list[TaskId], list[int], int]:
-        """Accept tasks from this controller only, and drop waiting tasks from others.
+        """Accept tasks from this controller only, and drop queued tasks from earlier ones.
 
-        Return the open tasks in the order of their starts, their runs, and how many tasks have
-        ever started.
+        Return what the new controller must know: the ids of the started tasks whose results are
+        not acknowledged, oldest first; the number of the attempt at each; and how many tasks
+        have ever started here.
         """
         with self._lock:
             self._controller_id = controller_id
@@ -269,7 +279,10 @@ class WorkQueue:
             return list(runs), list(runs.values()), self._noted_count
 
     def close(self, start: int, count: int) -> None:
-        """Record that the controller has the results of `count` starts, from `start` on."""
+        """Record that the controller has the results of `count` consecutively started tasks.
+
+        `start` is how many tasks the engine had started before the first of them.
+        """
         end: int | None = start + count
         with self._lock:
             self._closed_count += count
@@ -284,11 +297,11 @@ class WorkQueue:
 
     @property
     def open_count(self) -> int:
-        """How many tasks are open, without those of the first batch."""
+        """How many started tasks have no acknowledged result, apart from the current batch."""
         return self._noted_count - self._closed_count
 
     def _open_runs(self) -> dict[TaskId, int]:
-        """Return the last run of each open task."""
+        """Return the attempt number of each started task whose result is not acknowledged."""
         closed = {each for pair in self._closed.items() for each in range(*pair)}
         runs: dict[TaskId, int] = {}
         for started in self._open:
@@ -302,7 +315,7 @@ class WorkQueue:
 
     @property
     def waiting_count(self) -> int:
-        """How many tasks wait, or at least how many of the first few batches."""
+        """How many tasks are queued, counting only the first `COUNTED_MAX` batches."""
         with self._lock:
             return sum(batch.left_count for batch in islice(self._waiting, COUNTED_MAX))
 
@@ -328,9 +341,11 @@ class WorkQueue:
         buffers: Sequence[Buffer],
         controller_id: str,
     ) -> QueuedTask | None:
-        """Start a task without inputs that has just arrived.
+        """Mark a task that has just arrived as started, bypassing the queue, and return it.
 
-        Return None if others wait or it may have been revoked. Then call `extend`.
+        The task must not take results of other tasks as arguments. Return None if other tasks
+        are waiting, or if this one may have been revoked. The caller must then queue it with
+        `extend`.
         """
         name, _, digits = message.task_id.rpartition("-")
         session_id, numbers, run = SessionId(name), (int(digits),), message.run
@@ -372,7 +387,9 @@ class WorkQueue:
     def revoke(
         self, task_ids: Sequence[TaskId], runs: Sequence[int]
     ) -> tuple[list[TaskId], list[TaskId]]:
-        """Prevent these runs from starting, even if they have not arrived yet.
+        """Prevent these tasks from starting, even if they have not arrived yet.
+
+        `runs` has, for each task, the number of the attempt that is revoked.
 
         Returns
         -------

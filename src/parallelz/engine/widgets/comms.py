@@ -33,7 +33,7 @@ Output = dict[str, object]
 
 
 def connect() -> None:
-    """Have `comm` create the comms of this module."""
+    """Make Jupyter's library `comm` use `EngineComm` for all new widgets."""
     comm.create_comm = EngineComm
     relay.handle = _handle
 
@@ -47,7 +47,7 @@ class CapturedOutput:
         self._is_to_clear = False
 
     def take(self) -> list[Output] | None:
-        """Return all outputs if there is anything new."""
+        """Return all outputs of the widget, or None if nothing is new since the last call."""
         messages = self.shown.take()
         for kind, content in messages:
             if kind == "clear_output":
@@ -104,7 +104,7 @@ class EngineComm(BaseComm):
         buffers: Sequence[Any] | None = None,
         **keys: Any,  # noqa: ANN401
     ) -> None:
-        """Send a message to the view."""
+        """Queue a message from the widget for its view in the client's notebook."""
         data = data or {}
         if msg_type == "comm_open":
             _forget_oldest()
@@ -121,7 +121,7 @@ class EngineComm(BaseComm):
         )
 
     def _capture(self, *, is_on: bool) -> None:
-        """Begin or end the block of an `Output` widget."""
+        """Start or stop sending output to an `Output` widget, as its ``with`` block does."""
         if is_on:
             self._sidecar_before = relay.sidecar_id
             relay.sidecar_id = self.session_id
@@ -133,7 +133,7 @@ class EngineComm(BaseComm):
             relay.sidecar_id = self._sidecar_before
 
     def _add_captured(self) -> None:
-        """Send what the block has shown so far."""
+        """Send what an `Output` widget has captured so far to its view in the notebook."""
         outputs = self._captured.take()
         if outputs is not None:
             self.send({"method": "update", "state": {"outputs": outputs}})

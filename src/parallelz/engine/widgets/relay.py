@@ -122,7 +122,7 @@ def _message(waiting: _Waiting) -> CommMessage:
 
 
 def _packed(value: object) -> msgspec.Raw:
-    """Encode a value, which may change afterwards."""
+    """Encode a value as msgpack now, so that later changes to the value do not affect it."""
     try:
         return msgspec.Raw(msgspec.msgpack.encode(value, enc_hook=_plain))
     except (OverflowError, TypeError, ValueError):  # such as an integer of more than 64 bits
@@ -181,20 +181,20 @@ class CommRelay:
         )
 
     def change(self, session_id: SessionId, add: Callable[[CommOutbox], object]) -> None:
-        """Let a function add messages for a client."""
+        """Call `add` with a client's outbox of widget messages, if it can show widgets."""
         if self.can_reach(session_id):
             with self._lock:
                 add(self._clients.setdefault(session_id, _Client()).outbox)
             self._note_news()
 
     def ask_later(self, function: Callable[[], object]) -> None:
-        """Call a function before the next messages are taken, however often this is called."""
+        """Call a function before the next messages are sent; once, even if asked twice."""
         with self._lock:
             self._questions[function] = None
         self._note_news()
 
     def show(self, session_id: SessionId, outputs: list[tuple[str, dict[str, object]]]) -> None:
-        """Send the output of a handler."""
+        """Queue what a widget's event handler has printed or displayed, for this client."""
         if outputs and self.can_reach(session_id):
             with self._lock:
                 shown = self._clients.setdefault(session_id, _Client()).outputs
@@ -209,7 +209,11 @@ class CommRelay:
     # -- for the thread that sends -----------------------------------------------------------
 
     def take(self) -> list[WidgetsChanged]:
-        """Return what to send now. Clients that have not answered must do so first."""
+        """Return the widget updates to send now.
+
+        A client gets new updates only after it has acknowledged the previous ones. Updates that
+        stay unacknowledged are repeated.
+        """
         now_s = time.monotonic()
         messages = []
         with self._lock:
@@ -234,12 +238,12 @@ class CommRelay:
         return messages
 
     def unanswered(self) -> list[WidgetsChanged]:
-        """Return messages that may have been lost with a controller."""
+        """Return the widget updates that no client has acknowledged, to send them again."""
         with self._lock:
             return [each.sent for each in self._clients.values() if each.sent is not None]
 
     def receive(self, message: WidgetsUsed) -> bool:
-        """Accept a client's messages; return whether `handle` must be called."""
+        """Take a client's widget events; return whether the main thread must call `handle`."""
         with self._lock:
             if not message.is_shown:
                 self._clients.pop(message.session_id, None)
