@@ -15,13 +15,20 @@ from parallelz.errors import ClusterError
 
 
 class _Alias(NamedTuple):
-    """A flag that takes a value. `today` is our flag; "": it has no effect."""
+    """A flag of ipyparallel that takes a value.
+
+    `today` is our flag for it, or "" if the flag is accepted and ignored.
+    """
 
     today: str = ""
 
 
 class _Switch(NamedTuple):
-    """A flag without a value. `today` is our whole argument; "": it has no effect."""
+    """A flag of ipyparallel that takes no value.
+
+    `today` is the argument that replaces it, such as ``--store=none``, or "" if the flag is
+    accepted and ignored.
+    """
 
     today: str = ""
 
@@ -89,7 +96,11 @@ _BY_COMMAND: Mapping[str, _Flags] = {
 
 
 class Translated(NamedTuple):
-    """A command line in our spelling, and the directories for which we have no flags."""
+    """A command line with ipyparallel's flags replaced by ours.
+
+    `directories` has the values of ``--ipython-dir`` and ``--work-dir``, for which we have no
+    flags.
+    """
 
     argv: list[str]
     directories: dict[str, str]

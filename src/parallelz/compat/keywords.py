@@ -16,7 +16,7 @@ Alias = Callable[[Any, dict[str, Any]], None]
 
 
 def _ignore(value: object, keywords: dict[str, Any]) -> None:
-    """Drop a keyword that changes no result."""
+    """Accept a keyword of ipyparallel and do nothing, because it has no effect on results."""
 
 
 def _renamed(name: str) -> Alias:
@@ -81,7 +81,10 @@ _ALIASES: dict[str, dict[str, Alias]] = {
 
 
 def ipyparallel_keywords(method: Callable[P, R]) -> Callable[P, R]:
-    """Make a method accept the keywords that this module lists for it."""
+    """Decorate a method so that it also accepts ipyparallel's names for its keywords.
+
+    For example, ``Client(url_file=...)`` becomes ``Client(connection_info=...)``.
+    """
     aliases = _ALIASES[method.__qualname__]
 
     @wraps(method)

@@ -158,7 +158,7 @@ class _OldModule(ModuleType):
 
 
 class _Importer:
-    """Creates the old modules. It is asked last, when no file was found."""
+    """The import hook for module paths of earlier releases, asked only if no file was found."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -175,7 +175,7 @@ class _Importer:
         return _OldModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """Make the module look up its names."""
+        """Make an old module forward the lookup of its attributes to their new modules."""
         _add_old_names(module.__name__)
 
 
@@ -196,7 +196,10 @@ def _add_old_names(module_name: str) -> None:
 
 
 def _look_up(module_name: str, own: Callable[[str], object] | None, name: str) -> object:
-    """Return an attribute that a module lacks. `own` is the module's own `__getattr__`."""
+    """Return an attribute that has moved from this module to another, or raise AttributeError.
+
+    `own` is the module's original `__getattr__`, if it has one.
+    """
     old = module_name.partition(".")[2]
     if f"{old}:{name}" in MOVED:
         module, _, name = MOVED[f"{old}:{name}"].partition(":")

@@ -1,4 +1,4 @@
-"""The import paths of ipyparallel, in the notation of `moved_modules`, which serves them."""
+"""Maps ipyparallel's import paths to ours, as part of the table `moved_modules.MOVED`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Lets parallelz stand in for ipyparallel, for libraries that import that themselves.
+"""Makes ``import ipyparallel`` give parallelz, for libraries that import it themselves.
 
-Engines follow their program, because this is one of its `program_settings`.
+The choice travels with the program's tasks as one of its `program_settings`, so engines do the
+same.
 """
 
 from __future__ import annotations
@@ -70,7 +71,10 @@ def is_replacing() -> bool:
 
 
 def set_replacing(*, is_wanted: bool) -> None:
-    """Begin or end the replacement. An engine may serve programs of both kinds in turn."""
+    """Turn on or off that ``import ipyparallel`` gives parallelz.
+
+    An engine needs both, because it may serve programs with and without it in turn.
+    """
     if is_wanted == is_replacing():
         return
     present = {name: sys.modules.pop(name) for name in [*sys.modules] if _is_theirs(name)}

@@ -1,4 +1,4 @@
-"""Targets by position: ipyparallel has them where the methods of our views have `block`."""
+"""Accepts `targets` as a positional argument, where ipyparallel has it and we have `block`."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ R = TypeVar("R")
 
 
 def targets_by_position(*order: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Make a method read its arguments as ipyparallel does, unless they fit its own signature.
+    """Return a decorator that lets a method accept ipyparallel's order of arguments.
 
-    They fit if `block` gets True, False, None, 0 or 1, only once, and none is left over.
+    For example, ``view.push(names, [0, 1])`` then means ``targets=[0, 1]``, although our second
+    parameter is `block`. The method's own signature wins if the arguments fit it: `block` gets
+    True, False, None, 0 or 1, no parameter is given twice, and no argument is left over.
 
     Parameters
     ----------
