@@ -14,7 +14,10 @@ from parallelz.system.processes.commands import import_from_working_directory
 
 
 async def serve(given: Given, answer: Callable[[str], None]) -> None:
-    """Run a server of dask until it ends, or must end."""
+    """Run a dask scheduler or worker until it exits, or until standard input closes.
+
+    Call `answer` with its address when it is ready.
+    """
     os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores
     import dask
     import distributed

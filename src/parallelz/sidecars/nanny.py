@@ -1,4 +1,4 @@
-"""The nanny of a sidecar: starts it, and ends it with all of its processes.
+"""The nanny: the process that starts a node of dask or Ray, and later ends all its processes.
 
 It is a separate process, so that it can kill a sidecar whatever that is doing. A thread in the
 sidecar would have to wait for code that holds the GIL.
@@ -41,7 +41,11 @@ OWNER, FOLLOWER = b"o", b"f"
 
 
 def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
-    """Connect to the head; while this connection is open, the sidecars may live."""
+    """Connect to the first nanny, the head, and identify this process; return the socket.
+
+    `role` says whether this is the client or another nanny. When the client closes its
+    connection, all nodes of dask or Ray end.
+    """
     link = socket.create_connection(head, LINK_TIMEOUT_S)
     link.sendall(secret + role)
     _keep_alive(link)
@@ -78,7 +82,7 @@ def wait_for_end(link: socket.socket, timeout_s: float) -> None:
 
 
 class Nanny:
-    """Monitors one sidecar, and all peers that may ask for it to stop."""
+    """Watches one process of dask or Ray, and the connections that keep it alive."""
 
     def __init__(self, order: Order) -> None:
         self._order = order
@@ -100,7 +104,10 @@ class Nanny:
             self.ip = link.getsockname()[0]
 
     def watch(self, sidecar: subprocess.Popen[bytes]) -> None:
-        """Forward the answer of the sidecar; return when it must end, or has ended."""
+        """Pass the sidecar's address or error on to the process that has started the nanny.
+
+        Then wait, and return when the sidecar must end or has ended.
+        """
         assert sidecar.stdout is not None
         self._selector.register(sidecar.stdout, selectors.EVENT_READ)
         while sidecar.poll() is None and time.monotonic() < self._owner_due_s:
@@ -140,7 +147,7 @@ class Nanny:
         self._selector.register(link, selectors.EVENT_READ)
 
     def end_followers(self) -> None:
-        """End all other sidecars, and wait for that."""
+        """Tell the other nannies to end their nodes of dask or Ray, and wait for that."""
         give_up_s = time.monotonic() + 2 * END_GRACE_S
         for link in self._followers:
             with contextlib.suppress(OSError):

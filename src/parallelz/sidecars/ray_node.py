@@ -35,7 +35,7 @@ class RayNode(NamedTuple):
 
 
 def serve(given: Given, answer: Callable[[str], None]) -> None:
-    """Run a node until it must end."""
+    """Run a node of Ray until standard input closes; call `answer` with the head's address."""
     node: RayNode = pickle.loads(given.options)
     for name in THREAD_VARIABLES:  # Ray sets them for each task
         os.environ.pop(name, None)

@@ -23,7 +23,7 @@ REACH_TIMEOUT_S = 5.0
 
 
 class Order(NamedTuple):
-    """The instructions for a nanny.
+    """The instructions for a nanny, the process that starts and ends one node of dask or Ray.
 
     Attributes
     ----------
@@ -53,7 +53,7 @@ class Order(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The outcome of an order.
+    """The result of trying to start a node of dask or Ray: its address, or why it failed.
 
     Attributes
     ----------
@@ -78,7 +78,7 @@ class Answer(NamedTuple):
 
 
 class _Surroundings(NamedTuple):
-    """The facts about an engine that its sidecars need."""
+    """The facts about an engine that are needed to start dask or Ray beside it."""
 
     info: ConnectionInfo
     alive_fd: int
@@ -90,7 +90,7 @@ _surroundings: list[_Surroundings] = []
 
 
 def serve(info: ConnectionInfo, alive_fd: int | None, memory_limit: int | None) -> None:
-    """Set what sidecars of this engine need.
+    """Remember this engine's settings, for any node of dask or Ray that a task starts later.
 
     Parameters
     ----------
@@ -146,7 +146,7 @@ def can_reach(address: tuple[str, int]) -> bool:
 
 
 def keep(order: Order, *, has_log: bool = True) -> Answer:
-    """Start a nanny, and through it a sidecar; wait until that works or has failed.
+    """Start a node of dask or Ray under a nanny process; wait until it is ready or has failed.
 
     Parameters
     ----------
