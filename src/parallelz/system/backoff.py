@@ -30,7 +30,11 @@ class Backoff:
         self._steady_s = max_s if steady_s is None else steady_s
 
     def after(self, lasted_s: float = 0.0, *, limit_s: float = math.inf) -> float:
-        """Return the next pause, given the lifetime of the last process; at most `limit_s`."""
+        """Return how many seconds to wait before the next attempt; at most `limit_s`.
+
+        `lasted_s` is how long the last process lived. After a long life, the pauses start again
+        from the shortest.
+        """
         if lasted_s > self._steady_s:
             self._next_s = self._first_s
         pause_s = min(self._next_s, limit_s)

@@ -72,7 +72,10 @@ def never_block(pipe: int) -> None:
 
 
 def signal_pipe(*numbers: int) -> int:
-    """Return a descriptor that gets a byte for each of these signals, which do nothing else."""
+    """Return a pipe from which one byte can be read whenever one of these signals arrives.
+
+    The signals no longer have any other effect.
+    """
     reading, writing = os.pipe()
     never_block(writing)
     signal.set_wakeup_fd(writing)
@@ -115,7 +118,10 @@ def _malloc_trim() -> Callable[[int], object]:
 
 
 def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], position: int) -> int:
-    """Write into a file from a position on; return the end, which is short if it is full."""
+    """Write buffers to a file at `position`; return the position after the last byte written.
+
+    If the file system is full, fewer bytes may be written than were given.
+    """
     if sys.platform != "linux":  # a Python for macOS may lack `pwritev`
         return position + write_at(fd, b"".join(parts), position)
     if len(parts) <= PARTS_MAX:
@@ -127,7 +133,9 @@ def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], positi
 
 @contextlib.contextmanager
 def copying_to(fd: int) -> Iterator[Callable[[int, int, int], None]]:
-    """Yield a function that writes a part of a file, given its descriptor, start and size.
+    """Yield a function that copies a range of bytes from another file to `fd`.
+
+    That function takes the source's descriptor, the start of the range and its size.
 
     `os.sendfile` uses a pipe of 64 kB, and so takes a third longer.
     """

@@ -32,10 +32,10 @@ class Poller(Protocol):
         """Watch a descriptor."""
 
     def unregister(self, fd: int, /) -> None:
-        """Stop watching it."""
+        """Stop watching a descriptor."""
 
     def poll(self, timeout_ms: float | None = None, /) -> list[tuple[int, int]]:
-        """Wait until some are ready; return them with their events."""
+        """Wait until descriptors are ready; return each with its events."""
 
 
 class EventQueue(Protocol):
@@ -45,16 +45,16 @@ class EventQueue(Protocol):
         """Watch a descriptor."""
 
     def modify(self, fd: int, events: int, /) -> None:
-        """Watch it for other events."""
+        """Change the events for which a descriptor is watched."""
 
     def unregister(self, fd: int, /) -> None:
-        """Stop watching it."""
+        """Stop watching a descriptor."""
 
     def poll(self, timeout_s: float, count_max: int, /) -> list[tuple[int, int]]:
-        """Wait until some are ready; return them with their events."""
+        """Wait until descriptors are ready; return up to `count_max`, each with its events."""
 
     def close(self) -> None:
-        """Free its own descriptor."""
+        """Close the queue's own descriptor."""
 
 
 def _unsupported() -> OSError:
@@ -98,7 +98,7 @@ if sys.platform == "win32":
         raise _unsupported()
 
     def send_parts(line: socket.socket, parts: Sequence[memoryview]) -> int:
-        """Send the start of these buffers; return the number of bytes."""
+        """Send as much of these buffers as one call takes; return the number of bytes."""
         return line.send(parts[0])
 
     def yield_core() -> None:
@@ -117,21 +117,21 @@ else:
         return socket.socket(socket.AF_UNIX)
 
     def send_parts(line: socket.socket, parts: Sequence[memoryview]) -> int:
-        """Send the start of these buffers; return the number of bytes."""
+        """Send as much of these buffers as one call takes; return the number of bytes."""
         return line.sendmsg(parts, (), NO_SIGPIPE)
 
     yield_core = os.sched_yield
 
 
 def new_event_queue() -> EventQueue:
-    """Return an empty queue. Only Linux has them."""
+    """Return a new `select.epoll`; raise OSError on systems other than Linux."""
     if sys.platform == "linux":
         return select.epoll()
     raise _unsupported()
 
 
 def peer_of(line: socket.socket) -> tuple[int, str]:
-    """Return the pid and the `user_tag` at the other end of a Unix socket. Only for Linux."""
+    """Return the pid and user id of a Unix socket's peer process. Only for Linux."""
     if sys.platform == "linux":
         packed = line.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         pid, user_id, _ = _CREDENTIALS.unpack(packed)

@@ -12,14 +12,17 @@ assert sys.platform == "win32"
 
 
 def function(library: str, name: str, result: Any, *arguments: Any) -> Any:  # noqa: ANN401
-    """Return a function of a library such as ``kernel32``, given its types of `ctypes`."""
+    """Return a function of a Windows library such as ``kernel32``, ready to call.
+
+    `result` and `arguments` are the `ctypes` types of its return value and parameters.
+    """
     found = _library(library)[name]  # a new object, so that no other code changes its types
     found.restype, found.argtypes = result, arguments
     return found
 
 
 def last_error(path: str | os.PathLike[str] | None = None) -> OSError:
-    """Return the exception for the `function` that has just failed in this thread."""
+    """Return an OSError for the Windows call that has just failed in this thread."""
     return error_of(ctypes.get_last_error(), path)
 
 

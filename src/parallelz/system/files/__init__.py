@@ -56,7 +56,10 @@ def link_or_copy(file: Path, name: Path) -> None:
 
 
 def has_hole(fd: int, start: int, end: int) -> bool:
-    """Return whether a part of a file is known to have bytes that are not on the disk."""
+    """Return whether a file has a hole, a range without stored data, from `start` to `end`.
+
+    Return False if the system cannot tell.
+    """
     if sys.platform != "win32":
         try:
             return os.lseek(fd, start, os.SEEK_HOLE) < end

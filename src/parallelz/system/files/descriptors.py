@@ -39,7 +39,9 @@ def allow_open_files(count: float = math.inf) -> None:
 
 
 def may_keep_another(fd: int) -> bool:
-    """Return whether data may keep one more descriptor or mapping, to avoid a copy.
+    """Return whether this process can afford to keep one more file open or mapped.
+
+    Callers keep large data mapped if so, and copy it otherwise.
 
     Half of both limits is left to the program. The system hands out the lowest free number, so
     a duplicate of `fd`, which may be any open descriptor, shows whether the other half is full.
@@ -71,13 +73,13 @@ class SpareDescriptor:
         self.release()
 
     def reserve(self) -> None:
-        """Open it, if it is closed and a file can be opened."""
+        """Open the spare descriptor, if it is closed and the process can open another file."""
         if self._fd < 0:
             with contextlib.suppress(OSError):
                 self._fd = os.open(os.devnull, os.O_RDONLY)
 
     def release(self) -> None:
-        """Close it, so that another file can be opened."""
+        """Close the spare descriptor, so that another file can be opened."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)

@@ -54,7 +54,7 @@ if sys.platform == "win32":
         return path.is_dir()
 
     def forget_directory(path: Path) -> None:
-        """Remove what `open_directory` has left. Nobody else may lock this path meanwhile."""
+        """Delete the lock file that stands in for a directory. Nobody may lock it meanwhile."""
         remove(f"{path}.lock")
 
 else:
@@ -83,7 +83,7 @@ else:
         return False
 
     def forget_directory(path: Path) -> None:
-        """Do nothing, because `open_directory` leaves nothing."""
+        """Do nothing, because only Windows needs a separate file to lock a directory."""
 
 
 def try_lock(fd: int, *, shared: bool = False) -> bool:
@@ -107,7 +107,7 @@ def locked(fd: int) -> Iterator[None]:
 
 
 def is_locked(fd: int) -> bool:
-    """Return whether another descriptor holds a `lock`. The test takes it for a moment."""
+    """Return whether another descriptor has locked this file; the test locks it briefly."""
     if not try_lock(fd):
         return True
     unlock(fd)
@@ -121,7 +121,10 @@ if sys.platform == "linux":
     _RANGE = struct.Struct("hhqqi4x")  # type, whence, start, length, pid
 
     def try_network_lock(fd: int, *, shared: bool = False) -> bool:
-        """Do the same as `try_lock`, among all hosts if `Mount.shares_locks`."""
+        """Lock a file without waiting; return False if another lock conflicts.
+
+        The lock holds across hosts if the file system supports that (`Mount.shares_locks`).
+        """
         kind = fcntl.F_RDLCK if shared else fcntl.F_WRLCK
         try:
             fcntl.fcntl(fd, _F_OFD_SETLK, _RANGE.pack(kind, 0, 0, 0, 0))
@@ -136,7 +139,7 @@ if sys.platform == "linux":
         fcntl.fcntl(fd, _F_OFD_SETLK, _RANGE.pack(fcntl.F_UNLCK, 0, 0, 0, 0))
 
     def is_network_locked(fd: int) -> bool:
-        """Return whether another descriptor holds such a lock."""
+        """Return whether another descriptor has locked this file with `try_network_lock`."""
         found = fcntl.fcntl(fd, _F_OFD_GETLK, _RANGE.pack(fcntl.F_WRLCK, 0, 0, 0, 0))
         return bool(_RANGE.unpack(found)[0] != fcntl.F_UNLCK)
 

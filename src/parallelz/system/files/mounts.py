@@ -32,7 +32,7 @@ class Mount(NamedTuple):
 
     @property
     def is_network(self) -> bool:
-        """Whether its files are stored by another host, or may be, as with FUSE."""
+        """Whether this file system's files are on another host, or may be, as with FUSE."""
         return self.type.partition(".")[0] in _NETWORK_TYPES
 
     @property

@@ -29,14 +29,14 @@ else:
 
 
 def is_anchored(name: str) -> bool:
-    """Return whether a name begins with a root or a drive, so that no folder can precede it."""
+    """Return whether a path begins with a root or a drive, and so is not relative."""
     if sys.platform == "win32" and (name[1:2] == ":" or name.startswith("/")):
         return True
     return name.startswith(os.sep)
 
 
 def with_slashes(name: str) -> str:
-    """Return a name with the separator that all systems accept."""
+    """Return a path with forward slashes, which all systems accept."""
     return name.replace(os.sep, "/")
 
 
@@ -48,6 +48,9 @@ def route_through_stat() -> None:
 
 
 def file_uri(path: Path) -> str:
-    """Return a URI for SQLite. `Path.as_uri` would name a server as its host."""
+    """Return a path as a ``file:`` URI that SQLite can open.
+
+    `Path.as_uri` would put the server of a Windows share into the URI's host part.
+    """
     name = path.absolute().as_posix()
     return f"file://{'' if name.startswith('/') else '/'}{quote(os.fsencode(name), '/:')}"

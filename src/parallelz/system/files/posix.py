@@ -34,5 +34,5 @@ def remove(path: str | os.PathLike[str]) -> None:
 
 
 def changed_ns(path: str, status: os.stat_result) -> int:
-    """Return the time of the last change."""
+    """Return when a file's content or metadata last changed, in nanoseconds."""
     return status.st_ctime_ns

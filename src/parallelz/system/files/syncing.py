@@ -32,7 +32,7 @@ def sync_file(file: IO[bytes]) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Wait until the disk has the names in a folder. Windows and some file servers cannot."""
+    """Wait until a folder's list of files is on the disk, on systems that allow that."""
     with contextlib.suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY)
         try:

@@ -39,7 +39,7 @@ def read_text(path: str | os.PathLike[str]) -> str:
 
 
 def decoded(content: bytes, path: str | os.PathLike[str] = "") -> str:
-    """Return the text of a file whose bytes were read already; see `read_text`."""
+    """Decode the bytes of a text file as `read_text` does; `path` is only for errors."""
     encoding = _encoding_of(content)
     try:
         text = content.decode(encoding)

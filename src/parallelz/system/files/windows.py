@@ -47,7 +47,7 @@ _GetFileInformation = win32.function(
 
 
 class Overlapped(ctypes.Structure):
-    """OVERLAPPED, which names a position in a file."""
+    """The Windows structure OVERLAPPED, used here to pass a position in a file."""
 
     _fields_ = (("internal", LPVOID * 2), ("offset", ctypes.c_uint64), ("event", HANDLE))
 
@@ -119,7 +119,7 @@ def _transfer(
 
 
 def rename(source: str | os.PathLike[str], target: str | os.PathLike[str], /) -> None:
-    """Give a file or directory an unused name."""
+    """Rename a file or directory to an unused name, retrying briefly while it is in use."""
     _patiently(lambda: os.rename(source, target))
 
 
@@ -145,7 +145,7 @@ def _patiently(attempt: Callable[[], T]) -> T:
 
 
 def changed_ns(path: str, status: os.stat_result) -> int:
-    """Return the time of the last change; `st_ctime` is that of the creation here."""
+    """Return when a file last changed; on Windows, `st_ctime` is its creation time."""
     times = (ctypes.c_int64 * 5)()  # of creation, access, write and change; then attributes
     with contextlib.suppress(OSError):
         flags = _FILE_FLAG_BACKUP_SEMANTICS

@@ -49,7 +49,9 @@ class Baseline:
         return references
 
     def changes_since(self, compared: Collection[Snapshot]) -> list[Change] | None:
-        """Return None if the modules differ from this baseline, or else a list of changes.
+        """Return None if the user's modules have changed since this baseline was taken.
+
+        Otherwise, return a list of changes, which is usually empty.
 
         The baseline does not cover some objects, such as thread-local ones and those that hold
         large data. These are compared with their snapshots, and their changes are returned.

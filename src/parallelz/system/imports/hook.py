@@ -119,9 +119,10 @@ _import.__code__ = _import.__code__.replace(co_filename="<parallelz in importlib
 
 
 def _loosen(before: list[Change]) -> None:
-    """Keep the changes that new snapshots store as `Snapshot.before` from holding memory.
+    """Shrink a list of module changes in place, so that it keeps no large data alive.
 
-    Remove the changes that every process makes itself, and refer only weakly to large values.
+    New snapshots store this list as `Snapshot.before`. Remove the changes that every process
+    makes itself by importing a package, and refer only weakly to large values.
     """
     before[:] = [change for change in before if not change.is_by_package]
     for change in before:

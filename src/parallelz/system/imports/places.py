@@ -66,7 +66,11 @@ class Absent:
 
 
 def is_plain(kind: type, own_modules: Container[str]) -> bool:
-    """Return whether `tables_of` shows the whole state of the objects of a class."""
+    """Return whether a class keeps all state in attributes and items that can be read.
+
+    That holds for built-in containers and the classes in `own_modules`, but not for a numpy
+    array, for example.
+    """
     return (
         kind in _FIELDS
         or issubclass(kind, (dict, type, ModuleType))
@@ -88,7 +92,7 @@ def instance_dict_of(holder: Any) -> Any:  # noqa: ANN401 - any object
 
 
 def tables_of(holder: Any) -> Tables:  # noqa: ANN401 - any object
-    """Return a shallow copy of what a plain object holds."""
+    """Return a shallow copy of an object's attributes and items, grouped by their kind."""
     kind = type(holder)
     if issubclass(kind, type):
         return {ATTRIBUTE: vars(holder).copy()}
@@ -105,7 +109,10 @@ def tables_of(holder: Any) -> Tables:  # noqa: ANN401 - any object
 
 
 def read(holder: Any, place: Place) -> Any:  # noqa: ANN401 - any object
-    """Return the value in a place."""
+    """Return one attribute or item of `holder`, or `Absent` if it is missing.
+
+    `place` says which, as in ``(ATTRIBUTE, "N")``. For `ALL`, return a tuple of the content.
+    """
     kind, key = place
     if kind == CONTENT:
         return (*base_of(holder).__iter__(holder),)
@@ -140,7 +147,7 @@ def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any 
 
 
 def is_frozen(holder: object) -> bool:
-    """Return whether `write` cannot change an object."""
+    """Return whether an object is immutable: a tuple, a bound method or a `partial`."""
     return issubclass(type(holder), (tuple, MethodType, partial))
 
 

@@ -97,7 +97,7 @@ class Node:
 
     @property
     def value(self) -> Any:  # noqa: ANN401 - any object
-        """The object, or `Gone`."""
+        """The recorded object, or `Gone` if the program has dropped it."""
         found = self.look_up() if self.look_up else self._value
         return Gone if found is None else found
 
@@ -123,9 +123,9 @@ class Node:
             self.parent.loosen()
 
     def release(self, loose: dict[int, Node]) -> None:
-        """Drop the references that the shallow copy has to the objects of loose nodes.
+        """Replace large objects in this node's shallow copy by their nodes, to free them.
 
-        `loose` has these nodes by the ids of their objects. Each node replaces its object.
+        `loose` maps the id of each such object to its node, which refers to it only weakly.
         """
         self._tables = _converted(self._tables, lambda each: loose.get(id(each), each))
         self.has_loose_parts = True
@@ -234,7 +234,7 @@ class Change:
 
     @property
     def value(self) -> Any:  # noqa: ANN401 - any object
-        """The new value, or `Gone`."""
+        """The new value, or `Gone` if the program has dropped it since."""
         return self._look_up()
 
     def loosen(self) -> None:
@@ -253,23 +253,27 @@ class Change:
 
     @property
     def old(self) -> Any:  # noqa: ANN401 - any object
-        """The value after the import."""
+        """The value that this attribute or item had at the end of the import."""
         return self.node.at_import(self.place)
 
     @property
     def is_reversible(self) -> bool:
-        """Whether the object and the old value still exist."""
+        """Whether the change can be undone, because its object and old value still exist."""
         old = self.old if self.place == ALL else [self.old]
         return all(each is not Gone for each in (self.node.value, *old))
 
     @property
     def label(self) -> str:
-        """Its name in messages, such as ``config.solver.steps``."""
+        """The name of the changed value in messages, such as ``config.solver.steps``."""
         return ".".join([self.module, *self.names]).partition(".__closure__")[0]
 
 
 class _StillInPlace:
-    """A weak reference to any value, which is valid while the value stays in its place."""
+    """A weak reference that works for any value, even a list.
+
+    It looks the value up in the attribute or item that held it, and returns `Gone` once that
+    holds something else.
+    """
 
     def __init__(self, node: Node, place: places.Place, value: Any) -> None:  # noqa: ANN401
         self._node, self._place = node, place
@@ -329,7 +333,7 @@ class Snapshot:
         self._prepare_views()
 
     def _add_nodes(self, name: str, module: ModuleType) -> list[Link]:
-        """Add the nodes breadth first, and return all references between objects."""
+        """Record each object that the module leads to; return all references among them."""
         links: list[Link] = [(None, (name,), module)]
         for parent, path, value in links:  # it grows meanwhile
             if value is not module and (node_of(value) or not _belongs_to_user(path, value)):
@@ -514,7 +518,7 @@ def count_as_imported(module: str, names: Collection[str]) -> None:
 
 
 def nodes_in(value: object) -> list[Node]:
-    """Return the nodes of an object and of the data in it, without code."""
+    """Return the snapshot records of an object and of the data in it, except for code."""
     found: dict[Node, None] = {}
     waiting = [value]
     for each in waiting:  # it grows meanwhile
@@ -527,7 +531,11 @@ def nodes_in(value: object) -> list[Node]:
 
 
 def find(path: Path) -> object:
-    """Return the object that the import has put at a path; raise LookupError if it has not."""
+    """Return the object that a module had at this path after its import.
+
+    For example, ``("config", (ATTRIBUTE, "options"))`` gives the original ``config.options``.
+    The module is imported if necessary. Raise LookupError if there is no such object.
+    """
     if path[0] not in sys.modules:
         __import__(path[0])
     value: object = sys.modules[path[0]]

@@ -10,7 +10,12 @@ ROOT, MEMBERSHIP = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 
 
 def enclosing(resource: str, root: Path, membership: Path) -> Iterator[tuple[Path, bool]]:
-    """Yield this process's cgroups from the inside out, and whether each is of version 1."""
+    """Yield the directory of each cgroup that encloses this process, the innermost first.
+
+    Each comes with whether it is of version 1. `resource` is a controller, such as "memory".
+    `root` is where cgroups are mounted, and `membership` is the file that lists those of this
+    process.
+    """
     own = {"": "/", resource: "/"}  # by controller, also its mount point; "" is version 2
     for line in text_in(membership).splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")

@@ -96,7 +96,7 @@ def job_memory_bytes(environ: Mapping[str, str]) -> int:
 
 
 def job_name(environ: Mapping[str, str]) -> str:
-    """Return what tells the enclosing batch job from others on this host; "" outside a job."""
+    """Return a text that identifies the batch job of this process; "" outside a job."""
     grid_engine = environ.get("JOB_ID", "") if "NSLOTS" in environ else ""
     return next(filter(None, map(environ.get, JOB_VARIABLES)), grid_engine)
 
@@ -140,9 +140,9 @@ def _number(text: str, after: str = "") -> int:
 
 
 def job_wide_threads(environ: Mapping[str, str]) -> set[str]:
-    """Return the `THREAD_VARIABLES` that give one process the cores of the enclosing job.
+    """Return the variables, such as OMP_NUM_THREADS, that are set to all of the job's cores.
 
-    PBS and HTCondor set them so, and so do the usual job scripts of other systems.
+    PBS and HTCondor set them that way, and so do the usual job scripts of other systems.
     """
     if not job_name(environ):
         return set()
@@ -153,9 +153,11 @@ def job_wide_threads(environ: Mapping[str, str]) -> set[str]:
 
 
 def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables for the threads of numerical libraries; those in `given` win.
+    """Return the environment variables that limit numerical libraries to `count` threads.
 
-    The `job_wide_threads` are not the user's choice for each engine, so they do not count.
+    Values that the user has set in the environment `given` take precedence. A value that merely
+    repeats the batch job's number of cores does not, because the user did not choose it for
+    each engine.
     """
     given = {name: given[name] for name in given.keys() - job_wide_threads(given)}
     text = given.get(THREAD_VARIABLES[0], "").partition(",")[0]  # only OpenMP has lists
@@ -169,9 +171,11 @@ def loaded_libraries() -> set[str]:
 
 
 def limit_loaded_libraries(wanted_count: int, share_count: int) -> None:
-    """Limit the threads of the libraries that have read their variables already.
+    """Limit the threads of numerical libraries, such as OpenBLAS, that are loaded already.
 
-    Without `wanted_count`, a limit that the user has set stays, if it is lower than the share.
+    Environment variables no longer reach these. They get `wanted_count` threads. If that is 0,
+    they get at most `share_count`, the worker's share of the cores, unless the user has set a
+    variable such as OMP_NUM_THREADS.
     """
     if sys.platform != "linux":  # only forks need this
         return

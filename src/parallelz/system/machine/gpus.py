@@ -34,7 +34,7 @@ class Gpus(NamedTuple):
     intel_devices: tuple[str, ...] = ()  # if a batch system has named them for Intel, too
 
     def only(self, devices: Sequence[str]) -> dict[str, str]:
-        """Return the environment variables that hide all other devices."""
+        """Return the environment variables that make only these GPUs visible to a process."""
         variables = dict.fromkeys(self.variables, ",".join(devices))
         if self.intel_devices:
             places = map(self.devices.index, devices)
@@ -42,7 +42,11 @@ class Gpus(NamedTuple):
         return variables
 
     def shortage(self, engine_count: int, share: float, busy_count: int = 0) -> ClusterError:
-        """Return the error for more engines than these devices can serve."""
+        """Return the error that says that there are too few GPUs for these engines.
+
+        `share` is the number of GPUs per engine, and `busy_count` is how many other engines
+        use.
+        """
         engines = "1 engine" if engine_count == 1 else f"{engine_count} engines"
         busy = f", of which other engines use {busy_count}" if busy_count else ""
         return ClusterError(

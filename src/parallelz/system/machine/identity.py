@@ -11,7 +11,11 @@ from pathlib import Path
 
 
 def kernel_id() -> str:
-    """Return an id of the running kernel and its process ids; else the name of the host."""
+    """Return an id that is equal for processes that can see each other's pids.
+
+    On Linux, it identifies the boot and the pid namespace. Elsewhere, it is an id of the boot
+    or the host name.
+    """
     parts: list[str] = []
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
@@ -22,7 +26,7 @@ def kernel_id() -> str:
 
 @functools.cache
 def _boot_session_or_name() -> str:
-    """Return the host name, but on macOS an id of the boot: its name follows the network."""
+    """Return the host name; on macOS a boot id, because the name follows the network."""
     if sys.platform == "darwin":
         import ctypes
 

@@ -29,9 +29,10 @@ disowned_by_forks(pauses)
 
 
 def collect_before_load(nbytes: int) -> None:
-    """Free the last task's copy before a large pickle is loaded again.
+    """Run the garbage collector before a large pickle of `nbytes` is loaded again.
 
-    A copy that refers to itself, as a graph of networkx does, would wait for a full collection.
+    That frees the copy that the previous task has loaded. If the copy refers to itself, as a
+    graph of networkx does, it would otherwise stay until a full collection.
     """
     if nbytes >= LOAD_BYTES_MIN and gc.isenabled():
         gc.collect(1)

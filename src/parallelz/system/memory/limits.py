@@ -62,7 +62,7 @@ def _available_on_machine() -> int:
 
 
 def _limits(root: Path, membership: Path) -> Iterator[tuple[int, Path, bool]]:
-    """Yield each limit, its cgroup, and whether that is of version 1."""
+    """Yield each cgroup memory limit in bytes, its directory, and whether it is version 1."""
     for directory, is_version_1 in enclosing("memory", root, membership):
         # Above `memory.high`, the kernel slows processes down until they hardly move.
         names = ("memory.limit_in_bytes",) if is_version_1 else ("memory.max", "memory.high")
@@ -106,7 +106,7 @@ class OomCounter:
         self._path = next(counting, _VMSTAT)
 
     def read(self) -> int:
-        """Return the count; 0 if the system has none."""
+        """Return how many processes were killed for lack of memory; 0 if that is unknown."""
         return _field(text_in(self._path), "oom_kill") or 0
 
 

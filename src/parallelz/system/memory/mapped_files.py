@@ -30,7 +30,10 @@ _descriptors: dict[str, str] = {}
 
 
 def file_at(address: int, nbytes: int) -> OpenedFile | None:
-    """Return the file of a whole mapping; None if other processes cannot open it."""
+    """Return the file that is mapped at this address; None if others cannot open it.
+
+    `address` and `nbytes` must describe the whole mapping.
+    """
     if sys.platform == "linux":
         end = address + nbytes + -nbytes % mmap.PAGESIZE
         with contextlib.suppress(OSError, KeyError):

@@ -45,7 +45,7 @@ def private_memory(nbytes: int, *, in_huge_pages: bool = False) -> mmap.mmap:
 
 
 def is_unchanged(mapping: mmap.mmap) -> bool:
-    """Return whether it is certain that a mapping has no private pages."""
+    """Return True if this process has certainly not written to a copy-on-write mapping."""
     try:
         import ctypes  # slow to import
 

@@ -34,7 +34,10 @@ if sys.platform == "linux":
     _USERS_PATH = re.compile(r"/dev/(shm/(?!.*parallelz)|zero)")
 
     def block_of(memory: mmap.mmap) -> Block | None:
-        """Return the block of a mapping; None if the program does not share it."""
+        """Identify the shared memory behind a mapping, so that others can map it, too.
+
+        Return None if the mapping is not shared memory of the user's program.
+        """
         block = None
         # It may be read-only, or have no file.
         with contextlib.suppress(OSError, TypeError), open("/proc/self/maps", "rb") as maps:
@@ -60,7 +63,10 @@ if sys.platform == "linux":
 else:
 
     def block_of(memory: mmap.mmap) -> Block | None:
-        """Return the block of a mapping; None if the program does not share it."""
+        """Identify the shared memory behind a mapping, so that others can map it, too.
+
+        Return None if the mapping is not shared memory of the user's program.
+        """
         # `numpy.memmap` and our own mappings of files all name their access.
         if isinstance(memory, PrivateMemory) or "ACCESS_DEFAULT" not in repr(memory):
             return None
@@ -96,7 +102,10 @@ def memory_of_arena(arena: Any) -> int | Block:  # noqa: ANN401 - differs betwee
 
 
 def mapped(memory: int | Block) -> mmap.mmap:
-    """Map a block, or a file whose descriptor is then closed; raise OSError if it is gone."""
+    """Map shared memory, given its name or a descriptor; raise OSError if it is gone.
+
+    A descriptor is closed afterwards.
+    """
     if isinstance(memory, int):
         return _map_file(memory)
     if memory[1] != socket.gethostname():

@@ -26,7 +26,11 @@ class _Footer:
         self._hidden_count = 0
 
     def show(self, owner: object, lines: Sequence[str]) -> None:
-        """Replace the lines of an owner. Each must be narrower than the terminal."""
+        """Show lines at the bottom of the terminal, in place of this owner's earlier ones.
+
+        `owner` is any key, such as a progress bar. Each line must be narrower than the
+        terminal. An empty list removes the owner's lines.
+        """
         with self._lock:
             if lines:
                 self._lines[owner] = lines
@@ -36,7 +40,7 @@ class _Footer:
 
     @contextlib.contextmanager
     def hidden(self) -> Iterator[None]:
-        """Erase the lines during a block, which must write whole lines."""
+        """Hide the progress bars during a block, which may print complete lines."""
         try:
             with self._lock:
                 self._hidden_count += 1

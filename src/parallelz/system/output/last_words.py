@@ -23,12 +23,12 @@ _NATIVE_FRAME = re.compile(r"^(?:.*\[0x[0-9a-f]+\]| *#?\d+ +0x[0-9a-f]+ .*)$", r
 
 
 def output_paths(prefix: str) -> list[str]:
-    """Return the paths of the two files of an engine that keeps them on disk."""
+    """Return the paths of an engine's captured output: `prefix` plus .stdout and .stderr."""
     return [f"{prefix}.{kind}" for kind in _KINDS]
 
 
 def plain(data: bytes) -> bytes:
-    """Return text without our separators, and with the line ends that `print` has."""
+    """Remove the zero bytes that separate tasks in captured output, and normalize newlines."""
     return data.replace(b"\0", b"").replace(os.linesep.encode(), b"\n")
 
 
@@ -50,7 +50,12 @@ def quote(texts: Sequence[str], lines_count: int = QUOTED_LINES_COUNT) -> str:
 
 
 def quote_of_rank(prefix: str) -> str:
-    """Return the `quote` of a dead MPI rank, and where the rest is; "" if it wrote nothing."""
+    """Return the last lines that a dead MPI rank has printed, for an error message.
+
+    The rank's output is in the files ``<prefix>.stdout`` and ``<prefix>.stderr``, and the text
+    ends by naming them. If this host cannot read them, it only names them. Return "" if the
+    rank has printed nothing.
+    """
     texts = []
     for path in output_paths(prefix):
         try:

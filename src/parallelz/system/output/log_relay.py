@@ -67,7 +67,10 @@ def wanted_levels() -> Wanted | None:
 
 
 def watch() -> Sequence[Callable[[], object]]:
-    """Return functions whose values differ if `wanted_levels` may have changed."""
+    """Return cheap functions whose results change when the logging configuration changes.
+
+    Callers poll them to know when to call `wanted_levels` again.
+    """
     root: Any = logging.root
     all_handlers = internals.all_log_handlers()
     # Each `setLevel` empties the cache of all loggers.
@@ -84,7 +87,10 @@ def _handlers_for(record: logging.LogRecord) -> Iterator[logging.Handler]:
 
 
 def _destination_of(handler: logging.Handler) -> object:
-    """Return where a handler writes, if an engine and its program can both write there."""
+    """Return the file that a log handler writes to, a marker for the console, or None.
+
+    A record must not be written there twice, by both the engine and the program.
+    """
     streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
     if isinstance(handler, logging.StreamHandler) and handler.stream in filter(None, streams):
         return _CONSOLE
@@ -113,14 +119,20 @@ def handle(records: Iterable[Record]) -> None:
 
 
 def _emit_with(key: int, record: logging.LogRecord) -> None:
-    """Pass a record to the handler whose copy in a fork has already applied the filters."""
+    """Emit a worker's log record through the handler whose `id` is `key`, unfiltered.
+
+    The worker's copy of that handler has applied the filters already.
+    """
     for handler in {each for each in _handlers_for(record) if id(each) == key}:
         with handler.lock or contextlib.nullcontext():
             handler.emit(record)
 
 
 def relay_from_fork(sink: Callable[[Record], object]) -> None:
-    """Make the inherited handlers that work only in the program return their records."""
+    """In a forked worker, pass records to `sink` if their handler only works in the program.
+
+    An example is a handler that writes to a `StringIO`, of which the worker has only a copy.
+    """
 
     def emit(handler: logging.Handler, record: logging.LogRecord) -> None:
         try:
@@ -202,7 +214,11 @@ def _configure(**options: Any) -> None:  # noqa: ANN401 - those of `basicConfig`
 
 
 def relay(wanted: Wanted | dict[str, int] | None) -> None:
-    """Make this engine return these records; None: no more. Earlier releases stored a dict."""
+    """Make this engine send the log records that the program wants back with its tasks.
+
+    `wanted` is the result of `wanted_levels` in the program, and None turns the relay off.
+    Earlier releases stored only a dictionary of levels, which is accepted, too.
+    """
     for logger in _loggers().values():
         logger.removeHandler(_relay)
     while _levels_before:

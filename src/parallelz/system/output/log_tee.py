@@ -20,7 +20,7 @@ LOG_FORMAT = "%(asctime)s %(process)d %(levelname).1s %(name)s: %(message)s"
 
 class _LogCopy(logging.StreamHandler[TextIO]):
     def handleError(self, record: logging.LogRecord) -> None:
-        """Do without the line, which the terminal has: the disk may be full."""
+        """Ignore a failed write, as on a full disk, because the terminal has the line."""
 
 
 def copy_log(path: Path, *names: str) -> None:

@@ -10,15 +10,16 @@ from parallelz.system.output import footer, streams
 
 
 def write_safely(kind: str, text: str) -> None:
-    """Write to a stream unless it is closed or cannot encode the text; results matter more."""
+    """Write text to "stdout" or "stderr", and ignore errors, such as a closed stream."""
     with contextlib.suppress(OSError, ValueError), footer.hidden():
         streams.write(kind, text)
 
 
 def write_news(text: str) -> None:
-    """Write a notice about something that is not wrong, so a notebook must not show it on red.
+    """Print an informational notice: to stdout in a notebook, and to stderr elsewhere.
 
-    It goes to stderr wherever stdout may be the program's data.
+    A notebook would show stderr in red, like an error. Elsewhere, stdout may carry the
+    program's data.
     """
     leads_to_cell = is_notebook() and hasattr(sys.stdout, "parent_header")  # not redirected
     write_safely("stdout" if leads_to_cell else "stderr", text)

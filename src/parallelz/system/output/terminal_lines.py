@@ -44,7 +44,7 @@ class ChangingLines:
 
     @property
     def has_more(self) -> bool:
-        """Whether the next `settle` returns something even if nothing is written."""
+        """Whether finished lines are waiting, which the next call of `settle` returns."""
         return self._top > 0
 
     def feed(self, text: str) -> str:
@@ -71,10 +71,10 @@ class ChangingLines:
         return passed
 
     def settle(self) -> str:
-        """Return lines that the program has left. Call this regularly.
+        """Remove and return the lines that can no longer be overwritten. Call it regularly.
 
-        A program may be in the middle of drawing several bars. So a line is returned only if
-        the cursor was below it since the last call.
+        A program may be in the middle of redrawing several progress bars. So a line is returned
+        only if the cursor has stayed below it since the last call.
         """
         settled = self._lines[: self._top]
         del self._lines[: self._top]
@@ -86,7 +86,7 @@ class ChangingLines:
         return "".join(f"{line.rstrip()}\n" for line in settled)
 
     def finish(self) -> str:
-        """Return the lines as they are, and begin again."""
+        """Return the lines that could still change, as they look now, and reset the state."""
         text = "\n".join(map(str.rstrip, self._lines))
         self._begin([])
         self._is_mid_line = False
@@ -119,7 +119,7 @@ class ChangingLines:
         self._lines += [""] * (self._row + 1 - len(self._lines))
 
     def _obey(self, command: str, argument: str) -> None:
-        """Move the cursor, or delete something. Other commands have no effect."""
+        """Apply a terminal escape sequence that moves the cursor or erases text."""
         count = min(int(argument), LINES_MAX) if argument.isdecimal() else 0
         match command:
             case "A":

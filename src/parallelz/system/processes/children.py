@@ -50,7 +50,11 @@ def start(
     apart: Apart = "",
     directory: str | None = None,
 ) -> subprocess.Popen[bytes]:
-    """Start a program, without a window. If it is this Python, the pid is the interpreter's.
+    """Start a program as a child process, without opening a window on Windows.
+
+    If the program is this Python, the pid is that of the interpreter, not of a launcher.
+    `apart` detaches the child: "group" keeps Ctrl-C from it, "session" also lets it outlive the
+    terminal, and "daemon" the login.
 
     Parameters
     ----------
@@ -129,14 +133,20 @@ if sys.platform == "win32":
 
 
 def number_for_child(fd: int) -> int:
-    """Return the number by which a child finds one of its `files`, with `inherited_file`."""
+    """Return the number that identifies an inherited file in a child: on Windows, a handle.
+
+    The child passes this number to `inherited_file`.
+    """
     if sys.platform == "win32":
         fd = msvcrt.get_osfhandle(fd)
     return fd
 
 
 def inherited_file(number: int) -> int:
-    """Return the descriptor of a file that the parent has handed to this process alone."""
+    """Return a descriptor for a file from the parent, given its `number_for_child`.
+
+    This process's own children do not inherit the file.
+    """
     if sys.platform == "win32":
         number = msvcrt.open_osfhandle(number, os.O_RDWR | os.O_NOINHERIT)
     os.set_inheritable(number, False)  # noqa: FBT003
@@ -167,7 +177,10 @@ def wait_for_pipe(fd: int, timeout_s: float) -> bool:
 
 
 def exit_code_of(process: subprocess.Popen[bytes]) -> int:
-    """Wait for a child. A kill gives -SIGKILL, if the child has called `receive_signals`."""
+    """Wait for a child, and return its exit code, which is negative for a signal.
+
+    On Windows, a kill is recognised only if the child has called `receive_signals`.
+    """
     if sys.platform == "win32":
         with windows.noticing_kill(process.pid) as was_killed:
             code = windows.decode_exit(process.wait())
@@ -177,7 +190,7 @@ def exit_code_of(process: subprocess.Popen[bytes]) -> int:
 
 
 def pass_signals_until_exit(process: subprocess.Popen[bytes], numbers: Sequence[int]) -> int:
-    """Wait for a child, which gets these signals in place of this process."""
+    """Forward these signals to a child until it exits, and return its exit code."""
 
     def pass_on(number: int, _frame: object = None) -> None:
         if process.returncode is None:
@@ -198,7 +211,10 @@ class Exit(NamedTuple):
 
 
 def keep_by_pid(process: subprocess.Popen[bytes]) -> int:
-    """Return the pid of a child, which stays its own until `reap` has it, as that of a fork."""
+    """Take a child over from `subprocess`, and return its pid, for a later call of `reap`.
+
+    Until then, the system does not reuse the pid.
+    """
     if sys.platform == "win32":
         _by_pid[process.pid] = process
     else:
@@ -207,7 +223,11 @@ def keep_by_pid(process: subprocess.Popen[bytes]) -> int:
 
 
 def reap(pid: int, *, waits: bool = False) -> Exit | None:
-    """Return the end of a fork, or of a child from `keep_by_pid`, once; None while it runs."""
+    """Collect an exited child, and return its exit code and peak memory; None while it runs.
+
+    The child must be a fork or come from `keep_by_pid`, and can be collected only once. With
+    `waits`, wait until it exits.
+    """
     if sys.platform == "win32":
         if not waits and _by_pid[pid].poll() is None:
             return None

@@ -25,7 +25,7 @@ def module_command(module: str, python: str = "") -> list[str]:
 
 
 def arguments_of(command: Sequence[str]) -> Sequence[str]:
-    """Return what follows the `module_command` in a command."""
+    """Return the arguments that follow ``python -P -m MODULE`` in a command line."""
     return command[1 + len(module_arguments("")) :]
 
 

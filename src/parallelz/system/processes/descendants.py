@@ -104,7 +104,10 @@ def may_have_child() -> bool:
 
 
 def may_have_had_child() -> bool:
-    """Return False if this process certainly had no child that has left an orphan."""
+    """Return False if this process has certainly never had a child that has exited.
+
+    Such a child could have left orphans behind, and searching for those is slow.
+    """
     if sys.platform == "win32" and windows.is_alone_in_job():
         return False
     with contextlib.suppress(OSError, IndexError):
@@ -196,7 +199,7 @@ def command_of(pid: int) -> list[str]:
 
 
 def is_resource_tracker(process: Process) -> bool:
-    """Return whether a process unlinks the shared memory that others leave when they end."""
+    """Return whether a process is the resource tracker of `multiprocessing`."""
     return "resource_tracker import main" in " ".join(command_of(process.pid))
 
 
@@ -211,7 +214,9 @@ def stderr_of(pid: int) -> str:
 
 
 def memory_of(pid: int, family: Iterable[Process] = ()) -> int:
-    """Return the resident bytes of a process and its family, including shared memory.
+    """Return the resident bytes of a process and of its descendants in `family`.
+
+    Shared memory counts.
 
     Pages of mapped files do not count, because the system takes them back when it needs to.
     """
@@ -225,16 +230,17 @@ def memory_of(pid: int, family: Iterable[Process] = ()) -> int:
 
 
 class UsageMeter:
-    """Measures processes together with their families."""
+    """Measures the CPU and memory use of processes, including all that they have started."""
 
     def __init__(self) -> None:
         self._at_s = 0.0
         self._cpu_s: dict[int, float] = {}
 
     def measure(self, pids: Collection[int]) -> dict[int, tuple[float | None, int]]:
-        """Return the percent of one core since the last call, and the memory, by pid.
+        """Return the CPU use and the memory in bytes of each process, by pid.
 
-        A process that cannot be read is missing.
+        The CPU use is in percent of one core since the last call, and None at the first call. A
+        process that cannot be read is left out.
         """
         if not pids:
             return {}
@@ -288,7 +294,10 @@ def end(processes: Iterable[Process], wait_s: float = END_GRACE_S) -> None:
 
 
 def kill_before_trackers(pids: Iterable[int], wait_s: float) -> None:
-    """Kill processes, but let resource trackers finish; they do when the others are gone."""
+    """Kill processes, but give `multiprocessing`'s resource trackers `wait_s` to exit.
+
+    A tracker exits by itself once the others are gone, and first removes their shared memory.
+    """
     processes = [*filter(None, map(find, pids))]
     trackers = [*filter(is_resource_tracker, processes)]
     send((each for each in processes if each not in trackers), SIGKILL)

@@ -34,7 +34,7 @@ class PrivateFile:
         return self.fd
 
     def close(self) -> None:
-        """Close it, unless that has happened."""
+        """Close the descriptor, unless it is closed already."""
         if not self.closed:
             self.closed = True
             os.close(self.fd)
@@ -57,16 +57,19 @@ class SharedCounter:
         self.increment: Callable[[], int] = partial(os.lseek, empty_file, 1, os.SEEK_CUR)
 
     def add(self, amount: int) -> int:
-        """Add to the number, and return the sum."""
+        """Add to the counter atomically, and return its new value."""
         return os.lseek(self.file.fd, amount, os.SEEK_CUR)
 
     def set(self, number: int) -> None:
-        """Replace the number."""
+        """Set the counter to this value."""
         os.lseek(self.file.fd, number, os.SEEK_SET)
 
 
 def set_lock(fd: int, *, is_held: bool) -> None:
-    """Wait for the lock of a file, or release it. The end of the process releases it, too."""
+    """Lock a file, waiting if necessary, or with ``is_held=False`` unlock it.
+
+    The lock is also released when the process exits.
+    """
     if sys.platform == "linux":
         fcntl.lockf(fd, fcntl.LOCK_EX if is_held else fcntl.LOCK_UN)
 
@@ -138,7 +141,7 @@ def has_file_size_limit() -> bool:
 
 @contextlib.contextmanager
 def interrupts_blocked() -> Iterator[Callable[[], object]]:
-    """Hold back Ctrl-C during a block that forks; yield what the fork calls to undo that.
+    """Block Ctrl-C during a block that forks; yield a function that unblocks it in the child.
 
     Otherwise KeyboardInterrupt could reach the fork before it has left the program's code.
     """

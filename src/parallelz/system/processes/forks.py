@@ -61,7 +61,7 @@ _living: weakref.WeakSet[Disownable] = weakref.WeakSet()
 
 
 def disowned_by_forks(owner: Disownable) -> None:
-    """Call `disown` in every process that is forked from now on."""
+    """Register an object whose method `disown` is called in each process forked from now on."""
     _living.add(owner)
 
 
@@ -275,7 +275,10 @@ def _no_forks() -> OSError:
 
 
 def reap_until(pid: int) -> int:
-    """As `wait_for`, also as the first process of a container, which gets all orphans."""
+    """Wait for a child and return its exit code, reaping all other children meanwhile.
+
+    The first process of a container must do that, because it adopts all orphans.
+    """
     while True:
         ended_pid, status = os.waitpid(-1, 0)
         if ended_pid == pid:
@@ -298,7 +301,10 @@ def open_descriptors() -> set[int]:
 
 
 def _blank(descriptors: Iterable[int]) -> None:
-    """Close files, but keep their numbers taken, because objects still refer to them."""
+    """Point these descriptors at the null device, so that their numbers are not reused.
+
+    Inherited objects still refer to them.
+    """
     nothing = os.open(os.devnull, os.O_RDWR)
     for fd in descriptors:
         os.dup2(nothing, fd, inheritable=fd <= 2)

@@ -22,7 +22,7 @@ def new_address() -> str | None:
 
 
 def send_handle(line: Connection, handle: int) -> None:
-    """Answer `receive_handle`."""
+    """Send a descriptor or handle to the process that calls `receive_handle` on its end."""
     from multiprocessing import reduction
 
     if sys.platform == "win32":  # where Python's `send_handle` drops most rights
@@ -38,7 +38,7 @@ def send_handle(line: Connection, handle: int) -> None:
 
 
 def receive_handle(line: Connection) -> int:
-    """Return a duplicate of what the other process sends."""
+    """Return this process's duplicate of the descriptor that `send_handle` has sent."""
     from multiprocessing import reduction
 
     if sys.platform == "win32":

@@ -15,7 +15,10 @@ _HIGHS = ("scipy.optimize._highspy._core._Highs", "highspy.Highs")
 
 
 def end_idle_threads(libraries: Iterable[str]) -> None:
-    """End the pools that GNU OpenMP and HiGHS keep for this thread, given the loaded paths."""
+    """End the idle threads of GNU OpenMP and HiGHS, so that forking is safe.
+
+    `libraries` are the paths of the shared libraries in this process.
+    """
     import ctypes  # slow
 
     for path in libraries:  # each wheel brings its own copy

@@ -31,14 +31,14 @@ def resume(stopped: Collection[Process]) -> None:
 
 
 def advice_for_stopped(pid: int) -> str:
-    """Return how a user continues or ends a stopped process of this host."""
+    """Return the commands that resume or kill a stopped process, as text for a message."""
     if sys.platform == "win32":
         return f"Resume Process in `resmon`; `taskkill /F /PID {pid}` ends it"
     return f"`kill -CONT {pid}`; `kill -9 {pid}` ends it"
 
 
 def write_to_stderr_of(pid: int, text: str) -> None:
-    """Write a message for a process that cannot, because it is stopped; never wait or fail."""
+    """Write a message to the stderr of another, stopped process; never wait or fail."""
     if sys.platform == "win32":
         return
     with contextlib.suppress(OSError):

@@ -33,10 +33,12 @@ def thread_count() -> int:
 
 
 def endless_waits(pid: int, *, awake_count: int) -> list[str]:
-    """Describe the threads of a child process that only its other threads can wake.
+    """Return a fingerprint of each thread of a child process that seems deadlocked; else [].
 
-    Return [] unless that holds for its main thread, and for all others but `awake_count`, or if
-    the system does not tell. If two calls return the same, none has run in between.
+    The process seems deadlocked if its main thread, and all other threads but `awake_count`,
+    wait without a timeout for something that only this process can do. If two calls return the
+    same list, none of those threads has run in between. The list is also empty if the system
+    does not tell.
     """
     with contextlib.suppress(OSError):
         if _endless_wait(Path(f"/proc/{pid}/task/{pid}")):
@@ -55,7 +57,10 @@ def handles_any(pid: int, signals: Iterable[int]) -> bool:
 
 
 def _endless_wait(task: Path) -> str:
-    """Return how often a thread has run, if it waits for its own process without a timeout."""
+    """Return a thread's counts of context switches if it waits without a timeout; else "".
+
+    Only a wait that no other process can end counts. `task` is the thread's folder in /proc.
+    """
     fields = (task / "syscall").read_text().split()
     if fields[0] != _FUTEX_CALLS.get(platform.machine()):
         return ""
@@ -115,7 +120,10 @@ def owner_of_threads(libraries: Mapping[str, str]) -> str:
 
 
 def _stack_of(task: Path, mapped: list[range]) -> list[int]:
-    """Return where a thread is sleeping, and the words of its stack."""
+    """Return the program counter of a sleeping thread, and the machine words on its stack.
+
+    `task` is the thread's folder in /proc, and `mapped` has the address ranges of this process.
+    """
     give_up_s = time.monotonic() + _SPIN_MAX_S
     while (fields := (task / "syscall").read_text().split()) == ["running"]:
         if time.monotonic() > give_up_s:

@@ -24,9 +24,9 @@ def lower_priority(niceness: int) -> None:
 
 
 def restart_with(variables: Mapping[str, str]) -> None:
-    """Start this program again in this process, with more variables.
+    """Replace this process with a new run of its command, with more environment variables.
 
-    Windows cannot, so there only its children get them.
+    Windows cannot do that, so there the variables are only set for child processes.
     """
     if sys.platform == "win32":
         os.environ.update(variables)

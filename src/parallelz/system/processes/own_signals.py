@@ -53,7 +53,7 @@ if sys.platform == "win32":
         Handle(os.getpid(), may_end=True).end_by(number)
 
     def call_in_children(function: Callable[[], object]) -> None:
-        """Do nothing, because no process can fork."""
+        """Do nothing, because Windows has no forks in which to call the function."""
 
 else:
     INTERRUPT_SIGNAL = signal.SIGURG

@@ -20,7 +20,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 def is_parent(pid: int) -> bool:
-    """Return whether the process that has started this one, which had this pid, still runs."""
+    """Return whether this process's parent, which had this pid at first, is still running."""
     if sys.platform == "win32":  # where an orphan keeps the pid of its parent
         try:
             with windows.Handle(pid) as parent, windows.Handle(os.getpid()) as own:
@@ -32,12 +32,14 @@ def is_parent(pid: int) -> bool:
 
 
 def is_orphan(parent_pid: int | None) -> bool:
-    """Return whether this process has lost its parent; with None, it depends on none."""
+    """Return whether the parent with this pid has exited; always False for None."""
     return parent_pid is not None and not is_parent(parent_pid)
 
 
 def lifeline_for_child(alive_fd: int) -> int:
-    """Return the number that a child needs for `inherited_lifeline`.
+    """Return the number to pass to a child, with which it can notice this process's exit.
+
+    The child gives the number to `inherited_lifeline`.
 
     Parameters
     ----------
@@ -49,7 +51,10 @@ def lifeline_for_child(alive_fd: int) -> int:
 
 
 def inherited_lifeline(number: int) -> int:
-    """Return something to poll among sockets, which becomes readable when the parent ends."""
+    """Return a descriptor that becomes readable when the parent exits.
+
+    `number` comes from `lifeline_for_child` in the parent.
+    """
     if sys.platform == "win32":  # which cannot poll pipes
         watched, kept = socket.socketpair()
         _after_parent(number, kept.close)

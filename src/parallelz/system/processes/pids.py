@@ -30,7 +30,9 @@ _STATES: dict[bytes, State] = {b"Z": "ended", b"X": "ended", b"T": "stopped", b"
 
 
 def process_started(pid: int) -> str:
-    """Return when a process started, in whatever unit; "" if there is no such process.
+    """Return a process's start time as an opaque string; "" if there is no such process.
+
+    Together with the pid, it identifies the process even if the pid is reused.
 
     Raises
     ------
@@ -73,7 +75,7 @@ def _stat_fields(pid: int) -> list[bytes]:
 
 
 def state_of(pid: int) -> State:
-    """Return what keeps a process from running, if anything."""
+    """Return whether a process has ended, is stopped, is traced by a debugger, or "other"."""
     if sys.platform == "linux":
         try:
             return _STATES.get(_stat_fields(pid)[0], "other")
@@ -104,7 +106,7 @@ def is_halted(pid: int) -> bool:
 
 
 def is_alive(pid: int, started: str) -> bool:
-    """Return whether the process runs that was given `pid` at the time `started`."""
+    """Return whether the process with this pid and this `process_started` time is running."""
     try:
         return bool(started) and process_started(pid) == started
     except OSError:  # the files of a cluster that runs must not be removed
@@ -129,7 +131,7 @@ def wait_for_end(pid: int, started: str) -> None:
 
 
 def kill_all(started: Mapping[int, str]) -> None:
-    """Kill these processes, given by pid and start, if they still run."""
+    """Kill the processes that still run; `started` maps each pid to its `process_started`."""
     for pid, when in started.items():
         if is_alive(pid, when):
             with contextlib.suppress(ProcessLookupError, PermissionError):

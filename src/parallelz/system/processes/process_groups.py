@@ -16,7 +16,7 @@ IS_POSIX = sys.platform != "win32"
 
 
 def not_on_windows(what: str) -> str:
-    """Return the sentence that refuses something that needs `IS_POSIX`."""
+    """Return the error text that says that `what` cannot run on Windows, with advice."""
     return (
         f"{what} cannot run on Windows, so start the cluster on a Linux computer, with"
         ' cluster_options={"host": "me@server"} or Cluster(host="me@server")'
@@ -48,13 +48,15 @@ def signal_group(leader: int, number: int) -> None:
 
 
 def lead_session() -> None:
-    """Leave the terminal, in a process that has just been forked."""
+    """Start a new session, which detaches a newly forked process from the terminal."""
     if sys.platform != "win32":
         os.setsid()
 
 
 def session_of(leader: int, started: str) -> dict[int, str]:
-    """Return when the processes of a session started, by pid. Its leader may have ended.
+    """Return the pid and start time of each process in the session that `leader` began.
+
+    The leader may have exited. `started` is its own start time, from `process_started`.
 
     On Windows, they are the leader and its children, whose groups end with them.
     """

@@ -98,13 +98,13 @@ def unshared_bytes(pid: int) -> int:
 
 
 def own_pages() -> Pages:
-    """Return details about this process."""
+    """Return this process's resident memory: the total, its peak, mapped files and shared."""
     sizes = _sizes_of(os.getpid())
     return Pages(*(sizes.get(key, 0) for key in (b"VmRSS", b"VmHWM", b"RssFile", b"RssShmem")))
 
 
 def reset_peak() -> None:
-    """Begin a new `Pages.peak`."""
+    """Reset the kernel's record of this process's peak memory; only Linux has one."""
     if sys.platform == "linux":
         with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", 0) as file:
             file.write(b"5")

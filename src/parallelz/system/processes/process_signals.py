@@ -70,7 +70,7 @@ def receive_signals(deliver: Callable[[int], object] = signal_self) -> None:
 
 
 def wake_for_signals(wake: Callable[[], object] | None) -> None:
-    """Set what ends the main thread's wait when a child exits or a handler must run."""
+    """Register a function that wakes the main thread when a child exits or a signal comes."""
     global _wake
     if sys.platform == "win32":
         _wake = wake

@@ -29,7 +29,11 @@ def wait_for_imports() -> None:
 
 
 def abandon_imports() -> None:
-    """In a fork: keep stalled modules as they are, and forget those that had only begun."""
+    """In a new fork, clean up the imports that other threads of the parent were running.
+
+    Their locks are released. A half-imported module is removed, so that the fork imports it
+    again, unless its import had stalled, as it does if the module runs a server.
+    """
     for name in internals.imports_of_other_threads():
         internals.forget_import_lock(name)
         spec = getattr(sys.modules.get(name), "__spec__", None)

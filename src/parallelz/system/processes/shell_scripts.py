@@ -155,7 +155,10 @@ def quoted_path(path: str) -> str:
 
 
 def setup_failures() -> str:
-    """Return the lines of `setup` that failed before this process began, with their output."""
+    """Return the lines of the user's option `setup` that have failed, with their output.
+
+    The shell script that has started this process passes them in an environment variable.
+    """
     text = os.environ.get("parallelz_failures", "")  # noqa: SIM112 - jobs inherit PARALLELZ_*
     return text[:4000].encode(errors="replace").decode().strip()
 
@@ -211,12 +214,19 @@ def start_script(
 
 
 def setup_script(setup: str) -> str:
-    """Return commands that run `setup` as in a job, but in the present shell."""
+    """Return shell commands that run the user's `setup` lines without a new login shell.
+
+    As in a batch job, a line that fails does not end the script.
+    """
     return f"exec 7<&0 8>&1\n{_running_lines(setup, 'false')}"
 
 
 def _running_lines(setup: str, fatal: str) -> str:
-    """Return commands that run `setup`; a failure ends them if the test `fatal` holds."""
+    """Return shell code that runs the user's `setup` commands one by one.
+
+    `fatal` is a shell condition. If a command fails and that condition is true, the script
+    exits.
+    """
     lines = re.split(r"\r?\n", setup.removeprefix("\N{BYTE ORDER MARK}").rstrip("\r\n"))
     rule = f"parallelz_is_fatal() {{ {fatal}; }}"
     return "\n".join([rule, shlex.join(["set", "--", *lines]), _RUN_LINES])

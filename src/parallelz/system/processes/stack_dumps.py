@@ -15,7 +15,7 @@ if sys.platform != "win32":
 
 
 def serve(fd: int) -> None:
-    """Write the stack of this process to a file at each `request`."""
+    """Write the main thread's stack to `fd` whenever another process calls `request`."""
     if sys.platform != "win32":
         faulthandler.register(_SIGNAL, fd, all_threads=False)
 

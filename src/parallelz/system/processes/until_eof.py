@@ -27,14 +27,17 @@ exit $code
 
 
 def until_eof(command: Sequence[str]) -> list[str]:
-    """Return a command line that runs `command` in this way, and has its exit code."""
+    """Wrap a command line so that the command is killed when its standard input closes.
+
+    The wrapper exits with the command's exit code.
+    """
     if sys.platform == "win32":
         return [*module_command(__name__), *command]
     return ["sh", "-c", _SCRIPT, "sh", *command]
 
 
 def _main() -> None:
-    """Do what the script does, where there is no shell."""
+    """Run the command in `sys.argv`, and kill it when standard input closes; for Windows."""
     lead_group()  # on Windows, the command then ends with this process
     child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL)
     threading.Thread(target=lambda: os._exit(child.wait())).start()

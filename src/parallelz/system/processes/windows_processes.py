@@ -59,7 +59,7 @@ _console_code_page = function("kernel32", "GetConsoleCP", UINT)
 
 
 class _BasicLimits(ctypes.Structure):
-    """JOBOBJECT_BASIC_LIMIT_INFORMATION."""
+    """The Windows structure JOBOBJECT_BASIC_LIMIT_INFORMATION, with a job object's flags."""
 
     _fields_ = (
         ("time_limits", ctypes.c_int64 * 2),
@@ -72,7 +72,7 @@ class _BasicLimits(ctypes.Structure):
 
 
 class _ExtendedLimits(ctypes.Structure):
-    """JOBOBJECT_EXTENDED_LIMIT_INFORMATION."""
+    """The Windows structure JOBOBJECT_EXTENDED_LIMIT_INFORMATION, to configure a job object."""
 
     _fields_ = (
         ("basic", _BasicLimits),
@@ -92,7 +92,7 @@ def _is_set(handle: int) -> bool:
 
 
 class Handle:
-    """An open process, which may have ended.
+    """A Windows handle of a process, which stays valid after the process has exited.
 
     Raises
     ------
@@ -119,15 +119,15 @@ class Handle:
         _winapi.CloseHandle(self._handle)
 
     def has_ended(self) -> bool:
-        """Return whether it has ended."""
+        """Return whether the process has exited."""
         return _is_set(self._handle)
 
     def wait(self) -> None:
-        """Wait for its end."""
+        """Wait until the process has exited."""
         _winapi.WaitForSingleObject(self._handle, _winapi.INFINITE)
 
     def after_end(self, call: Callable[[], object]) -> None:
-        """Call a function in another thread when it has ended, and close this handle.
+        """When the process has exited, close this handle and call a function in a thread.
 
         Each process gets a thread, because one wait takes only 64 handles.
         """
@@ -145,30 +145,33 @@ class Handle:
         return [each.value for each in times]
 
     def started_s(self) -> float:
-        """Return the Unix time of its start, which stays the same if the clock is set."""
+        """Return the process's start as a Unix time, which setting the clock does not alter."""
         return (self._ticks()[0] - _TICKS_UNTIL_1970) / _TICKS_PER_S
 
     def cpu_s(self) -> float:
-        """Return the processor time that it has used."""
+        """Return the processor time that the process has used, in seconds."""
         return sum(self._ticks()[2:]) / _TICKS_PER_S
 
     def parent(self) -> int:
-        """Return the pid that its parent had. For this, psutil would list all processes."""
+        """Return the pid of the process's parent; psutil would list all processes for that."""
         basic = (ctypes.c_size_t * 6)()  # PROCESS_BASIC_INFORMATION
         has_failed = _query(self._handle, 0, basic, ctypes.sizeof(basic), None)
         return 0 if has_failed else int(basic[5])
 
     def end_by(self, number: int) -> None:
-        """End it at once, as the default action of a signal does."""
+        """Terminate the process at once, with an exit code that names this signal."""
         with contextlib.suppress(PermissionError):  # it is ending already
             _winapi.TerminateProcess(self._handle, _BY_SIGNAL + number)
 
     def event_name(self, what: int | str) -> str:
-        """Return the name of one of its events, for all logins of this computer."""
+        """Return the system-wide name of the event that stands for a signal to this process.
+
+        `what` is the number of the signal, or "running" for the event that detects a kill.
+        """
         return rf"Global\parallelz-{self._pid}-{self._ticks()[0]}-{what}"
 
     def notify(self, number: int) -> bool:
-        """Send it a signal; return False if it does not `listen`."""
+        """Send the process an emulated signal; return False if it has not called `listen`."""
         if not (event := _open_event(_EVENT_MODIFY_STATE, 0, self.event_name(number))):
             return False
         _set_event(event)
@@ -177,7 +180,7 @@ class Handle:
 
 
 def _event_of(pid: int, what: int | str) -> int:
-    """Create or open an event, which a successful wait resets."""
+    """Create or open the Windows event that stands for the signal `what` to a process."""
     with Handle(pid) as process:
         return _checked(_create_event(None, 0, 0, process.event_name(what)))
 
@@ -198,9 +201,11 @@ def listen(take: Callable[[int], object]) -> None:
 
 @contextlib.contextmanager
 def noticing_kill(pid: int) -> Iterator[Callable[[], bool]]:
-    """Yield a function that tells whether a listener has ended without Python's exit.
+    """Yield a function that tells whether a process was killed, once it has exited.
 
-    The exit code does not, because the killer chooses it. That of the Task Manager is 1.
+    It works for a process that has called `listen`, by checking whether Python's exit handlers
+    have run there. The exit code cannot tell, because the killer chooses it. That of the Task
+    Manager is 1.
     """
     running = _event_of(pid, "running")
     try:
@@ -233,7 +238,7 @@ def enter_own_job() -> None:
 
 
 def is_alone_in_job() -> bool:
-    """Return whether this process has a job of its own, in which no other one runs."""
+    """Return whether this process has its own Windows job object, with no other member."""
     words = (DWORD * 12)()  # JOBOBJECT_BASIC_ACCOUNTING_INFORMATION
     if _own_job:
         _query_job(_own_job, _JOB_ACCOUNTING, words, ctypes.sizeof(words), None)

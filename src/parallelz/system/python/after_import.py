@@ -39,10 +39,11 @@ _finder = _Finder()
 
 
 def call_after_import(name: str, function: Callable[[], object], *, now: bool = False) -> None:
-    """Call a function after each import of this dotted name.
+    """Call a function each time that the module with this full name has been imported.
 
-    It replaces an earlier function from the same module. With `now`, it is also called at once
-    if the module is imported already.
+    Each module of parallelz can register one function per name, so a later one replaces its
+    earlier one. With `now`, the function is also called at once if the module is imported
+    already.
     """
     _calls.setdefault(name, {})[getattr(function, "func", function).__module__] = function
     if _finder not in sys.meta_path:

@@ -22,7 +22,7 @@ Run = Callable[[], object]
 
 
 def awaited(value: object) -> object:
-    """Return the result of a coroutine, and any other value as it is."""
+    """Run a coroutine to its end and return its result; return any other value unchanged."""
     if type(value) is not CoroutineType:
         return value
     with running_together([value]) as result_of:
@@ -31,7 +31,10 @@ def awaited(value: object) -> object:
 
 @contextlib.contextmanager
 def running_together(values: Sequence[object]) -> Iterator[Callable[[int], object]]:
-    """Start the coroutines among some values; yield a function that waits for one, by index.
+    """Run the coroutines among these values concurrently; yield a function to get results.
+
+    That function takes an index, waits for the coroutine there, and returns its result. For any
+    other value, it returns the value.
 
     If the block raises an error, the unfinished ones are cancelled, and may clean up.
     """

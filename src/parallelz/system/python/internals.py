@@ -39,7 +39,11 @@ def _unsupported(purpose: str, package: str, cause: object) -> UnsupportedVersio
 
 @contextlib.contextmanager
 def _needed_to(purpose: str, package: str = "Python") -> Iterator[None]:
-    """Explain the errors of a changed interface. The block must run no code of the user."""
+    """Turn errors from a changed private interface into UnsupportedVersion.
+
+    `purpose` completes the message "parallelz cannot ...". The block must not run any code of
+    the user, whose errors would be misreported.
+    """
     try:
         yield
     except (AttributeError, ImportError, TypeError, ValueError) as error:
@@ -51,9 +55,11 @@ def _module(name: str) -> Private:
 
 
 def behind_import_module() -> tuple[object, str]:
-    """Return the owner and name of a function that each call of `import_module` looks up.
+    """Return the module and name of the function to wrap in order to see `import_module` calls.
 
-    The fallback misses callers that have run ``from importlib import import_module``.
+    That is a private function which `importlib.import_module` calls. If this Python lacks it,
+    return `import_module` itself. Wrapping that misses callers that have run
+    ``from importlib import import_module``.
     """
     home = sys.modules.get("importlib._bootstrap")
     return (
@@ -73,7 +79,7 @@ def tracker_id_of(kind: type) -> str:
 
 
 def set_class_attributes(kind: type, attributes: dict[str, object]) -> None:
-    """Give a class the attributes from `attributes_in`."""
+    """Set the attributes of a class as cloudpickle does when it unpickles one by value."""
     with _needed_to(*_SEND_CLASSES):
         set_state = _module("cloudpickle.cloudpickle")._class_setstate
     set_state(kind, (attributes, {}))
@@ -110,7 +116,7 @@ set_handler: Callable[[int, Any], Any] = getattr(_plain_signal, "signal", signal
 
 
 def interrupt_sleep() -> None:
-    """End the main thread's `time.sleep` on Windows, as Ctrl-C does. Fallback: it sleeps on."""
+    """Wake the main thread from `time.sleep` on Windows, if this Python allows that."""
     ctypes = _module("ctypes")
     with contextlib.suppress(AttributeError):
         event_of = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("_PyOS_SigintEvent", ctypes.pythonapi))
@@ -140,14 +146,17 @@ def join_threads() -> None:
 
 
 def stop_executors() -> None:
-    """Stop idle executors, as Python does at its exit. Fallback: `join_threads` does that."""
+    """Stop idle executors, as Python does at its exit.
+
+    If this Python lacks the private list of such hooks, `join_threads` stops them later.
+    """
     hooks = getattr(_module("threading"), "_threading_atexits", [])
     while hooks:
         hooks.pop()()
 
 
 def is_foreign_thread(thread: object) -> bool:
-    """Return whether `threading` has not started a thread. Fallback: judge by its name."""
+    """Return whether a thread was started outside `threading`, for example by C code."""
     kind = getattr(_module("threading"), "_DummyThread", None)
     return (
         isinstance(thread, kind) if kind else getattr(thread, "name", "").startswith("Dummy-")
@@ -155,7 +164,7 @@ def is_foreign_thread(thread: object) -> bool:
 
 
 def is_being_imported(spec: object) -> bool:
-    """Return whether the import of a module with this spec is running. Fallback: False."""
+    """Return whether the module with this spec is being imported; False if that is unknown."""
     return getattr(spec, "_initializing", False)
 
 
@@ -164,24 +173,27 @@ def _import_locks() -> dict[str, Private]:
 
 
 def imports_of_other_threads() -> set[str]:
-    """Return the modules that other threads are importing. Fallback: none."""
+    """Return the names of the modules that other threads are importing, as far as known."""
     locks, free = _import_locks().copy(), (None, _thread.get_ident())
     return {name for name, lock in locks.items() if getattr(lock(), "owner", None) not in free}
 
 
 def forget_import_lock(name: str) -> None:
-    """Let a fork import a module whose lock a missing thread holds. This cannot fail."""
+    """Drop a module's import lock in a fork, where the thread that held it does not exist."""
     _import_locks().pop(name, None)
 
 
 def renew_thread_id() -> None:
-    """Correct the main thread's `native_id` in a fork. Fallback: later Pythons do that."""
+    """Correct the main thread's `native_id` in a fork; newer Pythons do that themselves."""
     with contextlib.suppress(AttributeError):
         _module("threading").main_thread()._set_native_id()
 
 
 def length_of_queue(queue: Private) -> int:
-    """Return `qsize` without the lock, which a missing thread may hold. Fallback: 0."""
+    """Return a queue's length without taking its lock; 0 if that is impossible.
+
+    In a fork, the lock may be held by a thread that no longer exists.
+    """
     try:
         return int(queue._qsize() if hasattr(queue, "mutex") else queue.qsize())
     except AttributeError:
@@ -189,7 +201,7 @@ def length_of_queue(queue: Private) -> int:
 
 
 def stop_recording_warnings() -> None:
-    """Print warnings inside ``catch_warnings(record=True)``. Fallback: they are recorded."""
+    """Make warnings print even inside ``catch_warnings(record=True)``, if Python allows it."""
     warnings = _module("warnings")
     with contextlib.suppress(AttributeError):
         if isinstance(warnings._showwarnmsg_impl.__self__, list):
@@ -198,12 +210,15 @@ def stop_recording_warnings() -> None:
 
 
 def base_executable() -> str:
-    """Return the interpreter behind a virtual environment. Fallback: the environment's own."""
+    """Return the interpreter behind a virtual environment; `sys.executable` if unknown."""
     return getattr(sys, "_base_executable", sys.executable)
 
 
 def note_changed_filters() -> None:
-    """Make `warnings` forget its decisions. Fallback: a way that is not safe with threads."""
+    """Tell `warnings` that its filters have changed, so that it forgets what it has shown.
+
+    If this Python lacks the private function for that, use a way that is not thread-safe.
+    """
     warnings = _module("warnings")
     if hasattr(warnings, "_filters_mutated"):
         warnings._filters_mutated()
@@ -220,13 +235,13 @@ def slot_names(kind: type) -> list[str]:
 
 
 def index_enum_member(member: Private) -> None:
-    """Let an enumeration look up a member by its new value. Fallback: it searches."""
+    """Add a member to its enumeration's table of values, if possible, for fast lookups."""
     with contextlib.suppress(AttributeError, TypeError):  # the latter if it is not hashable
         type(member)._value2member_map_.setdefault(member._value_, member)
 
 
 def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
-    """Return the random generators of `tempfile`'s objects among these. Fallback: none."""
+    """Return the random generators that `tempfile` uses for names, among these objects."""
     kind = getattr(_module("tempfile"), "_RandomNameSequence", None)
     return [vars(each).get("_rng") for each in objects if type(each) is kind]
 
@@ -235,14 +250,17 @@ def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
 
 
 def reset_thread_executor(executor: Private) -> None:
-    """Make a `ThreadPoolExecutor` forget its threads and calls. This cannot fail."""
+    """In a fork, make a `ThreadPoolExecutor` forget the parent's threads and queued calls."""
     threading = _module("threading")
     executor._threads, executor._work_queue = set(), _module("queue").SimpleQueue()
     executor._idle_semaphore, executor._shutdown_lock = threading.Semaphore(0), threading.Lock()
 
 
 def reset_thread_pool(pool: Private) -> None:
-    """Make a `ThreadPool` start again at its next use. Fallback: that use waits in vain."""
+    """In a fork, make a `ThreadPool` start new threads at its next use.
+
+    If Python has changed the pool's private methods, this has no effect, and that use hangs.
+    """
     kind, lock = _module("multiprocessing.pool").ThreadPool, _module("threading").Lock()
 
     def restart() -> None:
@@ -256,7 +274,7 @@ def reset_thread_pool(pool: Private) -> None:
 
 
 def reset_event_loop(loop: Private) -> None:
-    """Give an idle event loop its own selector and wake-up pipe. Fallback: they stay shared."""
+    """In a fork, give an idle event loop its own selector and wake-up pipe, if possible."""
     with contextlib.suppress(AttributeError):
         if not (loop.is_running() or loop.is_closed()):
             make_pipe, watched = loop._make_self_pipe, dict(loop._selector.get_map())
@@ -271,7 +289,7 @@ def reset_event_loop(loop: Private) -> None:
 
 
 def forget_reusable_executor(executor: object) -> None:
-    """Make loky, and so joblib, start its own processes. This cannot fail."""
+    """In a fork, make loky forget the parent's executor, so that joblib starts a new one."""
     for name in ("joblib.externals.loky.reusable_executor", "loky.reusable_executor"):
         variables = getattr(sys.modules.get(name), "__dict__", {})
         if variables.get("_executor") is executor:
@@ -282,12 +300,12 @@ def forget_reusable_executor(executor: object) -> None:
 
 
 def raw_environment() -> Mapping[Any, Any]:
-    """Return `os.environ` in a form that is quick to compare. Fallback: itself."""
+    """Return the plain dictionary behind `os.environ` if possible; it is faster to compare."""
     return getattr(os.environ, "_data", os.environ)
 
 
 def all_log_handlers() -> list[Any]:
-    """Return the list that has an entry for each log handler. Fallback: those of the root."""
+    """Return `logging`'s private list of all handlers, or else the root logger's handlers."""
     import logging
 
     return getattr(logging, "_handlerList", logging.root.handlers)
@@ -297,7 +315,7 @@ def all_log_handlers() -> list[Any]:
 
 
 def call_before_programs(callback: Callable[[Any], object]) -> None:
-    """Call a function with each `Popen` before it starts. Fallback: before `__init__`."""
+    """Install a hook that is called with each `subprocess.Popen` before its process starts."""
     kind = _module("subprocess").Popen
     name = "_execute_child" if hasattr(kind, "_execute_child") else "__init__"
     start = getattr(kind, name)
@@ -311,7 +329,10 @@ def call_before_programs(callback: Callable[[Any], object]) -> None:
 
 
 def call_after_programs(callback: Callable[[Any], object]) -> None:
-    """Call a function with each `Popen` that gets its status. Fallback: after each `wait`."""
+    """Install a hook that is called with each `subprocess.Popen` that gets its exit status.
+
+    If this Python lacks the private method for that, the hook runs after each `wait`.
+    """
     kind = _module("subprocess").Popen
     name = "_handle_exitstatus" if hasattr(kind, "_handle_exitstatus") else "wait"
     finish = getattr(kind, name)
@@ -329,7 +350,10 @@ def call_after_programs(callback: Callable[[Any], object]) -> None:
 
 
 def become_worker(alive_fd: int) -> None:
-    """Make this fork a child process for `multiprocessing`; `alive_fd` ends with its parent."""
+    """Make `multiprocessing` treat this fork as one of its child processes.
+
+    `alive_fd` is a pipe that breaks when the parent exits.
+    """
     with _needed_to("fork the workers of a Pool"):
         process, util = _module("multiprocessing.process"), _module("multiprocessing.util")
         parent = process._ParentProcess(process._current_process.name, os.getppid(), alive_fd)
@@ -340,7 +364,7 @@ def become_worker(alive_fd: int) -> None:
 
 
 def number_worker(number: int) -> None:
-    """Store the number of this worker where programs look for it. This cannot fail."""
+    """Store this worker's number in ``current_process()._identity``, where programs read it."""
     _module("multiprocessing").current_process()._identity = (number,)
 
 
@@ -352,12 +376,12 @@ def finalize_worker() -> None:
 
 
 def start_method_of(context: object) -> str | None:
-    """Return the method for which `get_context` has made a context. Fallback: None."""
+    """Return the start method of a `multiprocessing` context, such as "spawn"; or None."""
     return getattr(context, "_name", None)
 
 
 def has_resource_tracker() -> bool:
-    """Return whether this process is connected to a resource tracker. Fallback: False."""
+    """Return whether this process is known to use `multiprocessing`'s resource tracker."""
     module = sys.modules.get("multiprocessing.resource_tracker")
     return getattr(getattr(module, "_resource_tracker", None), "_fd", None) is not None
 
@@ -388,7 +412,7 @@ def is_shared_ctype(obj: object) -> bool:
 
 
 def place_of_shared_ctype(obj: Private) -> tuple[Private, int]:
-    """Return the arena of a `RawArray` or a `RawValue`, and its offset there."""
+    """Return the shared memory that holds a `RawArray` or `RawValue`, and its offset."""
     with _needed_to("share a RawArray"):
         (arena, start, _), _ = obj._wrapper._state
     return arena, start

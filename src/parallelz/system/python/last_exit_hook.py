@@ -7,7 +7,10 @@ from collections.abc import Callable
 
 
 class _LastHook:
-    """Acts when `atexit` drops it, which CPython does after it has called all hooks."""
+    """An `atexit` hook that calls its function only after all other hooks have run.
+
+    It does so in ``__del__``, because CPython drops the hooks after it has called them all.
+    """
 
     def __init__(self, function: Callable[[], object]) -> None:
         self._function = function

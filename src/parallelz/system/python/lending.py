@@ -14,11 +14,11 @@ from typing import Protocol
 
 
 class Lender(Protocol):
-    """The engine that runs in this process."""
+    """The engine in this process, as seen by a task that waits for other tasks."""
 
     @property
     def engine_id(self) -> int:
-        """The id that the controller gave it."""
+        """The id that the controller has given this engine."""
 
     @property
     def has_waiting_task(self) -> bool:
@@ -26,13 +26,16 @@ class Lender(Protocol):
 
     @property
     def running_id(self) -> str:
-        """The id of the task that it is running, for any thread; "" if there is none."""
+        """The id of the running task, or "" if there is none; any thread may read it."""
 
     def after_each_task(self, function: Callable[[], object]) -> None:
         """Call a function at the end of each task from now on. Its error fails the task."""
 
     def run_meanwhile(self, timeout_s: float) -> bool:
-        """Run a task if one arrives in time; return whether one has run."""
+        """Run one other task while the current one waits; return whether there was one.
+
+        Wait up to `timeout_s` for a task to arrive.
+        """
 
     def stop(self, reason: str) -> None:
         """Exit after the running task; the supervisor then starts a replacement."""
@@ -51,7 +54,10 @@ def is_on_engine() -> bool:
 
 
 def refuse_in_method(what: str) -> None:
-    """Raise RuntimeError if the code of an actor is running, which must not do this."""
+    """Raise RuntimeError if an actor's method is running, because it could deadlock.
+
+    `what` names the forbidden action in the message, which says that an actor "cannot" do it.
+    """
     if running_methods:
         raise RuntimeError(
             f"the code of an actor or a stream cannot {what}, because actors could then"

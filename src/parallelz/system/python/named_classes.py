@@ -8,13 +8,13 @@ from typing import Any
 
 
 def imported(*names: str) -> tuple[type, ...]:
-    """Return those of the classes whose modules the program has imported."""
+    """Return the classes with these full names, such as "queue.Queue", that are imported."""
     places = (name.rpartition(".") for name in names)
     found = (getattr(sys.modules.get(module), name, None) for module, _, name in places)
     return tuple(each for each in found if isinstance(each, type))
 
 
 def instances(objects: Iterable[object], *names: str) -> list[Any]:
-    """Return the objects of these classes and their subclasses."""
+    """Return those objects that are instances of the classes with these full names."""
     kinds = imported(*names)
     return [each for each in objects if issubclass(type(each), kinds)]

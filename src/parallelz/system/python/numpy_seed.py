@@ -12,7 +12,7 @@ def is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
 
 
 def renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
-    """Seed the generator from the system, so that `is_seeded` returns False."""
+    """Reseed numpy's global generator randomly, so that `is_seeded` returns False."""
     if hasattr(numpy_random, "set_bit_generator"):
         numpy_random.set_bit_generator(numpy_random.MT19937())
     else:  # numpy before 1.24

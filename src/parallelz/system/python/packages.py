@@ -25,7 +25,10 @@ _VERSION = re.compile(rb"(?m)^Version: *([\w.!+-]+)")
 
 
 def package_listing() -> str:
-    """Return a text that is equal in processes with equal packages; see `versions_in`."""
+    """Return a line with the name and version of each package installed on `sys.path`.
+
+    Processes with the same packages get the same text. `versions_in` parses it.
+    """
     lines: list[str] = []
     for folder in sys.path:
         with contextlib.suppress(OSError, TypeError, ValueError):
@@ -59,7 +62,7 @@ def _described_by(folder: str, entry: str) -> tuple[str, str] | None:
 
 @functools.cache
 def _added_folders() -> frozenset[str]:
-    """Return the folders of ``PYTHONPATH``. Relative ones hold the user's project instead."""
+    """Return the absolute folders in ``PYTHONPATH``; relative ones hold the user's project."""
     folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     return frozenset(map(os.path.normpath, filter(os.path.isabs, folders)))
 
@@ -77,7 +80,10 @@ def _modules_among(folder: str, entries: list[str]) -> Iterator[str]:
 
 @functools.cache
 def first_package_listing() -> str:
-    """Return the listing as it was at the first call. What is imported outlasts an upgrade."""
+    """Return the installed packages as of the first call, even after an upgrade.
+
+    Modules that were imported earlier keep running their old version.
+    """
     return package_listing()
 
 

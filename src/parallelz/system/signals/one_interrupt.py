@@ -13,7 +13,11 @@ from parallelz.system.signals.signal_actions import exchange_handler
 
 @contextmanager
 def surviving_one_interrupt(tell: Callable[[], object]) -> Iterator[list[KeyboardInterrupt]]:
-    """Yield a list that gets the first KeyboardInterrupt; call `tell` instead of raising it."""
+    """Let a block continue after the first Ctrl-C; a second one interrupts it as usual.
+
+    At the first, `tell` is called, and the KeyboardInterrupt goes into the yielded list instead
+    of being raised.
+    """
     caught: list[KeyboardInterrupt] = []
     handler = signal.getsignal(signal.SIGINT)
     if not callable(handler) or threading.current_thread() is not threading.main_thread():

@@ -23,7 +23,7 @@ _ACTION_WORDS = 64
 
 @functools.cache
 def _system() -> tuple[Callable[[int, object, object], object], Callable[[], Any]]:
-    """Return `sigaction`, and what creates an empty action for it.
+    """Return C's function `sigaction`, and a function that creates an empty struct for it.
 
     Without it, as on Windows, all actions look like the default, and setting one does nothing.
     """
@@ -37,7 +37,7 @@ def _system() -> tuple[Callable[[int, object, object], object], Callable[[], Any
 
 
 def exchange_handler(number: int, handler: Handler) -> None:
-    """Replace one handler in Python with another, and keep the action of the signal."""
+    """Replace a signal's Python handler, without disturbing a handler that C code has set."""
     sigaction, new_action = _system()
     sigaction(number, None, action := new_action())
     try:
@@ -54,7 +54,7 @@ def _native_handler(number: int) -> int:
 
 
 class FallbackHandler:
-    """Handles a signal only in place of its default action."""
+    """A signal handler that is installed only if the program has set none of its own."""
 
     def __init__(self, number: int, handler: Handler) -> None:
         self._number, self._handler = number, handler

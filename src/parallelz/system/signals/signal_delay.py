@@ -23,7 +23,7 @@ from parallelz.system.signals.signal_errors import NUMBERS
 
 
 class SignalDelay:
-    """Delays the handlers that the program has set. It works in the main thread only.
+    """Postpones the program's signal handlers during a critical section of the main thread.
 
     Attributes
     ----------
@@ -42,11 +42,11 @@ class SignalDelay:
 
     @property
     def is_due(self) -> bool:
-        """Whether this thread must stop waiting, because a handler wants to run."""
+        """Whether this is the main thread, and a postponed signal handler is waiting to run."""
         return bool(self._arrived) and threading.current_thread() is threading.main_thread()
 
     def hold(self, wake: Callable[[], object] = lambda: None) -> bool:
-        """Start the delay; return whether the caller must call `release`.
+        """Start postponing signal handlers; return whether the caller must call `release`.
 
         Parameters
         ----------
@@ -87,7 +87,7 @@ class SignalDelay:
                 self._run_handlers()
 
     def call_whole(self, function: Callable[[], object]) -> None:
-        """Call a quick function without interruption."""
+        """Call a quick function, and postpone signals such as Ctrl-C until it ends."""
         is_holding = self.hold()
         try:
             function()

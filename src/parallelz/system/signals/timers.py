@@ -19,7 +19,7 @@ if sys.platform == "win32":
     _AFTER_LAST_CALL = ctypes.c_void_p(-1)  # INVALID_HANDLE_VALUE
 
     class PeriodicTimer:
-        """Calls a handler in the main thread, which starts and stops it.
+        """Calls a handler periodically in the main thread, which must start and stop it.
 
         The system calls a function of the interpreter that needs no GIL. A thread in Python
         would never run while `re` searches.
@@ -36,12 +36,12 @@ if sys.platform == "win32":
                 raise ctypes.WinError()
 
         def stop(self) -> None:
-            """Call the handler no more."""
+            """Stop the timer, and restore the signal's previous handler."""
             ctypes.windll.kernel32.DeleteTimerQueueTimer(None, self._timer, _AFTER_LAST_CALL)
             signal.signal(INTERRUPT_SIGNAL, self._before)
 
     def stop_alarm() -> None:
-        """Do nothing, because there is no `signal.alarm`."""
+        """Do nothing, because Windows has no `signal.alarm` that a task could leave running."""
 
     without_alarm = contextlib.nullcontext
 
@@ -50,14 +50,14 @@ else:
     _SIGALRM = int(signal.SIGALRM)
 
     class PeriodicTimer:
-        """Calls a handler in the main thread, which starts and stops it."""
+        """Calls a handler periodically in the main thread, which must start and stop it."""
 
         def __init__(self, period_s: float, handler: Handler) -> None:
             self._before = signal.signal(_SIGALRM, handler)
             signal.setitimer(signal.ITIMER_REAL, period_s, period_s)
 
         def stop(self) -> None:
-            """Call the handler no more."""
+            """Stop the timer, and restore the signal's previous handler."""
             signal.setitimer(signal.ITIMER_REAL, 0.0)
             signal.signal(_SIGALRM, self._before)
 
@@ -75,7 +75,7 @@ else:
 
     @contextlib.contextmanager
     def without_alarm() -> Iterator[None]:
-        """Keep the program's timer from interrupting a block; its time goes on."""
+        """Suspend the program's `signal.alarm` during a block, whose time still counts."""
         if not callable(handler := getsignal(_SIGALRM)):
             yield
             return

@@ -13,7 +13,10 @@ from parallelz.system.processes.own_signals import WAIT_MAX_S
 def interruptibly(
     wait: Callable[[float | None], object], timeout_s: float | None = None
 ) -> bool:
-    """Call a function such as `Event.wait` until it returns true; return whether it has."""
+    """Call `wait`, such as `Event.wait`, so that Ctrl-C can interrupt it even on Windows.
+
+    Return whether it has returned true within `timeout_s`.
+    """
     if math.isinf(WAIT_MAX_S):
         return bool(wait(timeout_s))
     until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s

@@ -45,7 +45,10 @@ SHARED_WARNING = (
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the objects that this module needs."""
+    """Return the classes of the program's objects that reveal its pipes and its locks.
+
+    The caller collects the instances of these classes before the fork.
+    """
     return (io.FileIO, *imported(_PROGRAM, _SEMAPHORE, *_LOCKS))
 
 
@@ -83,7 +86,7 @@ def _is_stream(file: OpenDescriptor) -> bool:
 
 
 def has_process_lock(objects: list[object]) -> bool:
-    """Return whether processes can take turns by means of one of these objects."""
+    """Return whether any of these objects is a lock that works between processes."""
     semaphores = instances(objects, _SEMAPHORE)
     return bool(instances(objects, *_LOCKS)) or any(
         each.get_value() == 1 for each in semaphores
@@ -91,7 +94,11 @@ def has_process_lock(objects: list[object]) -> bool:
 
 
 def may_be_about_connection(error: BaseException) -> bool:
-    """Return whether an error deserves the `HINT`. Each driver has its own classes for that."""
+    """Guess from its text whether an error is about a broken connection.
+
+    If so, the task's error gets the `HINT` that workers cannot share connections. The class
+    does not tell, because each database driver has its own.
+    """
     errors = filter(lambda each: each is not None, (error, error.__cause__, error.__context__))
     lines = (line for each in errors for line in traceback.format_exception_only(each))
     return any(map(_OF_CONNECTIONS.search, lines))

@@ -25,7 +25,7 @@ They are now read-only or unusable. If a task fails, its error gets a note about
 
 
 class OpenDescriptor(NamedTuple):
-    """A descriptor as it was before the fork."""
+    """One of the program's open file descriptors, as it was before workers were forked."""
 
     fd: int
     path: str
@@ -73,7 +73,7 @@ class OpenDescriptor(NamedTuple):
         return self.is_same_file_as(self.fd)
 
     def has_changed(self) -> bool:
-        """Return whether any process has written to the file since."""
+        """Return whether any process has written to the file since it was described."""
         if not self.is_open():
             return False
         now, before = os.fstat(self.fd), self.status
@@ -104,13 +104,13 @@ class OpenDescriptor(NamedTuple):
         self.replace_with(socket.socket().detach())
 
     def replace_with(self, new: int) -> None:
-        """Move another descriptor to this number."""
+        """Make this descriptor's number refer to the file of `new`, and close `new`."""
         os.dup2(new, self.fd, inheritable=os.get_inheritable(self.fd))
         os.close(new)
 
 
 def describe(fds: Iterable[int]) -> dict[int, OpenDescriptor]:
-    """Return those of the descriptors that the workers inherit, by their numbers."""
+    """Describe each of these descriptors that workers inherit; the keys are their numbers."""
     found: dict[int, OpenDescriptor] = {}
     if sys.platform != "win32":
         for fd in set(fds) - private_descriptors() - {0}:
@@ -149,7 +149,7 @@ def write_whole(file: OpenDescriptor, data: bytes) -> None:
 
 
 def damage_text(path: str) -> str:
-    """Return the warning for writes that may not give what a loop gives."""
+    """Return the warning that tasks write to a file which the program has open."""
     return (
         f"tasks write to the file {path!r}, which your program has open. Each worker has its"
         f" own copy of the writing object, so data may be lost or damaged. {WRITING_ADVICE}"

@@ -17,7 +17,7 @@ _WARNING = (
 
 
 def run_exit_handlers(warn: Callable[[str], object]) -> None:
-    """Run the handlers that tasks have registered, because they may save data."""
+    """Run the `atexit` handlers that tasks have registered; warn if one deletes a file."""
     is_running = True
 
     def observe(event: str, arguments: tuple[Any, ...]) -> None:

@@ -30,7 +30,7 @@ _PLAIN = (*LAYERS, io.BufferedReader)
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the objects that `OpenFiles` needs."""
+    """Return the classes of the program's objects that `OpenFiles` must be given."""
     names = (_DATABASE, _CODEC, *archives.KINDS, *LOG_HANDLERS, *native_outputs.CACHING)
     return (*_PLAIN, *imported(*names))
 
@@ -91,7 +91,7 @@ class OpenFiles:
         self.native_outputs = native_outputs.outputs_among(self._others)
 
     def begin_worker(self, warn: Callable[[str], object]) -> list[Callable[[], object]]:
-        """Separate this fork's files; return the functions to call after each task."""
+        """Stop sharing the program's files; return the functions to call after each task."""
         warn = cache(warn)
         self._buffered_at_start = self._buffered_in_c()
         readable = [each for each in self._others if each.is_readable and each.is_open()]

@@ -32,13 +32,13 @@ class LineOrder:
         self._writers = shared_numbers(max((each.fd + 1 for each in files), default=0))
 
     def note_write(self, fd: int) -> None:
-        """In a worker: record that it writes text to a file."""
+        """In a worker, record that this worker has written text to this descriptor."""
         pid = os.getpid()
         if self._writers[fd] != pid:
             self._writers[fd] = _SEVERAL if self._writers[fd] else pid
 
     def warnings(self) -> Iterator[str]:
-        """In the program: yield a warning if files had several writers, once for each map."""
+        """In the program, yield one warning if several workers have written to a text file."""
         if paths := [each.path for each in self._files if self._writers[each.fd] == _SEVERAL]:
             self._files = []
             others = f" and {len(paths) - 1} more" if paths[1:] else ""

@@ -7,5 +7,5 @@ import struct
 
 
 def shared_numbers(count: int) -> memoryview:
-    """Return zeros that this process shares with its later forks."""
+    """Return an array of `count` integers, all 0, in memory that later forks share."""
     return memoryview(mmap.mmap(-1, max(count, 1) * struct.calcsize("i"))).cast("i")[:count]

@@ -22,7 +22,10 @@ def _may_be_log(file: OpenDescriptor) -> bool:
 
 
 def share_with_programs(files: Iterable[OpenDescriptor], warn: Callable[[str], object]) -> None:
-    """Watch the programs that this worker starts. Call it before the files are reopened."""
+    """Make subprocesses that get one of these files as stdout or stderr append to it.
+
+    Call this in a new worker, before it opens the files again with a position of its own.
+    """
     # Unlike most libraries, Python opens descriptors that are not inheritable.
     logs = (each for each in files if _may_be_log(each) and not os.get_inheritable(each.fd))
     shared = {each.fd: (each, os.dup(each.fd)) for each in logs}

@@ -29,7 +29,7 @@ class InheritedQueues:
         self._own_ids: set[int] = set()  # of queues that tasks have made or read
 
     def watch_unknown(self) -> None:
-        """Also watch queues that were not among the objects, from their first `put` on."""
+        """Also watch queues of the program that were not found earlier, once they are used."""
         for kind in imported("queue.Queue", "queue.LifoQueue", "queue.PriorityQueue"):
             # Subclasses may override these three, so they are looked up for each call.
             for name, note in (

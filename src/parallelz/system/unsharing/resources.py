@@ -13,7 +13,7 @@ from parallelz.system.unsharing.screen import leave_screen
 
 
 def kinds() -> frozenset[type]:
-    """Return the classes whose objects `ProgramResources` needs."""
+    """Return the classes of the program's objects that `ProgramResources` must be given."""
     return frozenset(
         [*files.kinds(), *connections.kinds(), *thread_pools.kinds(), *imported(*queues.KINDS)]
     )
@@ -58,11 +58,18 @@ class ProgramResources:
         self._queues = queues.InheritedQueues([])
 
     def begin_supervisor(self, substitute: Callable[[object, object], object]) -> None:
-        """Prepare what all workers have in common, in the fork that starts them."""
+        """Let workers use `flock` on files that the program has locked.
+
+        Call this in the fork that starts the workers. `substitute` is called with the original
+        `flock` and its replacement.
+        """
         self.after_task = share_locks(self.files.descriptors.values(), substitute)
 
     def begin_worker(self, warn: Callable[[str], object]) -> None:
-        """Separate this fork from the program; `warn` will be called during tasks."""
+        """Stop sharing the program's files, connections and thread pools in this new worker.
+
+        `warn` is called later, if a task does something that cannot work in a fork.
+        """
         self.after_task[:0] = self.files.begin_worker(warn)  # flush before locks are released
         for each in self.connections:
             if each.is_open():
@@ -79,7 +86,7 @@ class ProgramResources:
             warn(queues.WARNING)
 
     def add_hint(self, error: BaseException) -> None:
-        """Explain the error of a task if a lost connection or file may have caused it."""
+        """Add a note to a task's error if a file or connection that forks lack explains it."""
         if self.connections and connections.may_be_about_connection(error):
             error.add_note(connections.HINT)
         if not_reopened:

@@ -15,7 +15,7 @@ _RESETS = {
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the objects that `reset` needs."""
+    """Return the classes of the pools and event loops that `reset` can repair in a fork."""
     return imported(*_RESETS)
 
 

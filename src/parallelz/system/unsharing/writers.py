@@ -23,7 +23,11 @@ HELD_BYTES_MAX = 16 * 2**20  # of one file; a task that writes more is written i
 
 
 def plain_files(objects: Iterable[Any]) -> dict[io.FileIO, list[Any]]:
-    """Return the layers of each open, writable file without compression, by the lowest one."""
+    """Find the open, writable, uncompressed files among these objects.
+
+    Return a dictionary from each raw file to the list of its layers: the text wrapper, the
+    buffer and the raw file itself, as far as they exist.
+    """
     found: dict[io.FileIO, list[Any]] = {}
     layers = (each for each in objects if type(each) in LAYERS)
     for layer in sorted(layers, key=lambda each: LAYERS.index(type(each))):
@@ -105,7 +109,7 @@ class SharedWriter:
                 layer.__init__(self._raw)
 
     def end_task(self) -> None:
-        """Write all that the task has left in buffers."""
+        """Write the text that the finished task has left in this file's buffers."""
         if not self._raw.closed:
             self._layers[0].flush()
             if self._held:

@@ -22,7 +22,7 @@ command_to_close, command_to_protect = _system.command_to_close, _system.command
 
 
 def make_private_dir(path: Path, *, parents: bool = False, exist_ok: bool = False) -> None:
-    """Create a directory for this user alone, as `Path.mkdir`. Its parents are ordinary."""
+    """Create a directory that only this user can access; parents get the usual permissions."""
     try:
         _system.make_directory(path)
     except FileNotFoundError:

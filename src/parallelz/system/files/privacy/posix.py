@@ -1,4 +1,4 @@
-"""Owners and modes."""
+"""File privacy on Linux and macOS, by means of owners and permission bits."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ assert sys.platform != "win32"
 
 
 def user_tag() -> str:
-    """Return what distinguishes this user from others in the names of files."""
+    """Return this user's id as a string, to keep users' files apart in shared folders."""
     return str(os.geteuid())
 
 
@@ -56,10 +56,10 @@ def forbid_writing(directory: Path) -> None:
 
 
 def command_to_close(file: Path) -> str:
-    """Return how a user makes a file private, in backticks."""
+    """Return the shell command that makes a file private, in backticks for a message."""
     return f"`chmod 600 {file}`"
 
 
 def command_to_protect(directory: Path) -> str:
-    """Return how a user keeps others from changing anything in a directory, in backticks."""
+    """Return the shell command that stops others from writing in a directory, in backticks."""
     return f"`chmod -R go-w {directory}`"

@@ -1,4 +1,4 @@
-"""Access lists. Users and groups are named by security identifiers (SIDs)."""
+"""File privacy on Windows, by means of access lists, which name users by security id (SID)."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ _LocalFree = win32.function("kernel32", "LocalFree", LPVOID, LPVOID)
 
 
 class SecurityAttributes(ctypes.Structure):
-    """SECURITY_ATTRIBUTES."""
+    """The Windows structure SECURITY_ATTRIBUTES, which sets a new object's permissions."""
 
     _fields_ = (("size", DWORD), ("descriptor", LPVOID), ("is_inherited", BOOL))
 
 
 @functools.cache
 def private_attributes() -> SecurityAttributes:
-    """Return what gives a new object, and all in it, to this user and the system alone."""
+    """Return security attributes that give access only to this user and the system."""
     descriptor, text = LPVOID(), f"D:P(A;OICI;FA;;;{_user()})(A;OICI;FA;;;SY)"
     if not _ParseDescriptor(text, 1, byref(descriptor), None):
         raise win32.last_error()
@@ -84,7 +84,7 @@ def _sid_at(address: int) -> str:
 
 
 def user_tag() -> str:
-    """Return what distinguishes this user from others in the names of files."""
+    """Return a short hash of this user's id, to keep users' files apart in shared folders."""
     return f"{zlib.crc32(_user().encode()):08x}"  # short, as paths end at 260 characters
 
 
@@ -126,7 +126,10 @@ def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
 
 
 def _grants(address: int | None) -> Iterator[tuple[str, int]]:
-    """Yield whom an access list allows what. Without a list, everything is allowed."""
+    """Yield the security id and the rights of each allowing entry in an access list.
+
+    `address` points to the list. Without a list, everyone is allowed everything.
+    """
     if not address:
         yield _EVERYONE, _READING | _WRITING
         return
@@ -159,12 +162,12 @@ forbid_writing = close_to_others
 
 
 def command_to_close(file: Path) -> str:
-    """Return how a user makes a file private, in backticks."""
+    """Return the shell commands that make a file private, in backticks for a message."""
     return _commands(file, "/reset", "F")
 
 
 def command_to_protect(directory: Path) -> str:
-    """Return how a user keeps others from changing anything in a directory, in backticks."""
+    """Return the shell commands that stop others from writing in a directory, in backticks."""
     return _commands(directory, "/reset /t", "(OI)(CI)F")
 
 

@@ -39,7 +39,7 @@ def free_range(fd: int, start: int, end: int) -> None:
 
 
 def free_from(fd: int, start: int) -> None:
-    """Free the end of a file, which keeps its size."""
+    """Release the memory of a file from `start` on, without changing the file's size."""
     size = os.fstat(fd).st_size
     os.ftruncate(fd, start)
     os.ftruncate(fd, size)

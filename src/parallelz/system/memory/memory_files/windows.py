@@ -48,7 +48,7 @@ def free_from(fd: int, start: int) -> None:
 
 
 def appender_of(fd: int) -> int:
-    """Open a file again, because each read through `fd` moves its position."""
+    """Return a second descriptor for appending, because reads move the position of `fd`."""
     access = _winapi.GENERIC_READ | _winapi.GENERIC_WRITE
     handle = _ReOpenFile(msvcrt.get_osfhandle(fd), access, _FILE_SHARE_ALL, 0)
     if handle == HANDLE(-1).value:
@@ -59,6 +59,6 @@ def appender_of(fd: int) -> int:
 
 
 def _ask(fd: int, code: int, data: bytes = b"") -> None:
-    """Ask the file system to save space, which not all of them can."""
+    """Send a control code that saves disk space, and ignore it if that is not supported."""
     handle, count = msvcrt.get_osfhandle(fd), ctypes.byref(DWORD())
     _DeviceIoControl(handle, code, data or None, len(data), None, 0, count, None)
