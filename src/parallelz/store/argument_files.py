@@ -167,7 +167,10 @@ class ArgumentFiles:
                 file.write(view[start : start + WRITTEN_BYTES])
 
     def _is_ours(self) -> bool:
-        """Return whether nobody else can put anything there. The content is unpickled."""
+        """Return whether only this user can write to the directory.
+
+        That matters because its files are unpickled.
+        """
         return is_private(self._directory, may_be_read=True)
 
     def _remove(self, numbers: Sequence[int]) -> None:

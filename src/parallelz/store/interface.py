@@ -112,7 +112,7 @@ class EngineChange(NamedTuple):
 
 
 class Journaled(NamedTuple):
-    """The first entries of a journal."""
+    """The oldest entries of the journal: records that are stored, but are not rows yet."""
 
     run: int  # number of the run in the store
     last: int  # number of the last entry

@@ -64,7 +64,7 @@ class Pruning(ABC):
 
     @abstractmethod
     def count(self, tables: Tables, count_max: int) -> int:
-        """Return the number of stored tasks; an upper bound will do if it is in `count_max`."""
+        """Return the number of stored tasks, or an upper bound that is at most `count_max`."""
 
     @abstractmethod
     def size(self, tables: Tables) -> int:
@@ -152,7 +152,10 @@ class Pruning(ABC):
     def _first(
         self, tables: Tables, condition: str, size: int, count: int = INT_MAX
     ) -> list[Old]:
-        """Return the first tasks that meet a condition, as many as take `size`, or `count`."""
+        """Return the oldest rows that meet an SQL condition.
+
+        They end when they add up to `size` bytes or `count` tasks.
+        """
         passed = self._passed.pop(condition, 0)
         for after in dict.fromkeys((passed, 0)):  # earlier tasks may have ended since
             found = self._found(tables, f"{condition} AND rowid > ? ORDER BY rowid", after)

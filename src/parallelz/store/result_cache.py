@@ -179,7 +179,11 @@ class Cache:
         return shelf
 
     def other_states(self, name: str, digest: bytes) -> Iterator[Mapping[str, bytes]]:
-        """Yield the parts of the other cached functions with this name, the latest first."""
+        """Yield the dependencies of each other cached version of a function, latest first.
+
+        Each mapping has a digest for each dependency, by its label. `name` is the function's
+        name, and `digest` identifies the present version, which is left out.
+        """
         found = []
         for path in self._root.glob(f"{_slug(name)}-*"):
             with contextlib.suppress(OSError):
@@ -367,7 +371,7 @@ class Shelf:
         return path
 
     def _make_room(self, nbytes: int) -> None:
-        """Delete the shelves that were unused for the longest time, as far as necessary."""
+        """Make room for `nbytes` by deleting the least recently used functions' results."""
         cache = (self.path.parent, self.bytes_max)
         if nbytes > _room_bytes.get(cache, -1):
             shelves = _usage(self.path.parent)

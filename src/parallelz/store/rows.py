@@ -138,7 +138,10 @@ class TableRows:
             self.add(record)
 
     def whole_rows(self) -> dict[str, Row]:
-        """Return `tasks` and then `ends` as rows; an end alone has no submission."""
+        """Return a full row for each task by id, even if only the task's end is known.
+
+        In that case, the columns of the submission are None.
+        """
         rows = dict(self.tasks)
         for task_id, end in self.ends.items():
             known = rows.get(task_id)

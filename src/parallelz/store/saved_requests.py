@@ -185,7 +185,7 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
 
 
 class Index(msgspec.Struct):
-    """The records that a `Scan` has found, and where the next one begins."""
+    """What a `Scan` has found in a saved map, and where to continue in each file."""
 
     entries: list[Entry]
     offsets: dict[str, int]

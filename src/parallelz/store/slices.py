@@ -332,7 +332,7 @@ class _SliceWriter:
     # -- reading ---------------------------------------------------------------------------
 
     def overlapping(self, client: SessionId, first: int, end: int) -> Iterator[Slice]:
-        """Yield the slices that have tasks in a range of numbers, in order."""
+        """Yield the slices with any of a client's tasks in `range(first, end)`, in order."""
         if not 0 <= first < end <= INT_MAX - SLICE_COUNT_MAX:
             return
         slices = self._slices.setdefault(client, [])

@@ -128,9 +128,12 @@ class Tables(slices.Tables):
         limit: int | None,
         within: str,
     ) -> tuple[str, list[object]]:
-        """Return a query whose rows begin with `columns`, and the values for each half.
+        """Return a SELECT for the matching tasks, and its parameters.
 
-        Missing values are smallest, and ties are in order of arrival.
+        It is a union of two parts, so the parameters must be passed twice: one part finds tasks
+        with their own rows, and one finds tasks of maps that share rows. Its rows begin with
+        `columns`. `within` is a further condition in SQL. In the `order`, missing values are
+        smallest, and ties are in order of arrival.
         """
         *sources, values = self.sources(condition, within)
         sorted_by = [column(key.removeprefix("-")) for key in order]
@@ -163,7 +166,7 @@ class Tables(slices.Tables):
         return single, f"sliced_records AS tasks WHERE {named} {within} AND {where}", values
 
     def to_sql(self, condition: Condition, values: list[object]) -> str:
-        """Do the same as `compare`, for any condition."""
+        """Return a query's condition as SQL, and append its parameters to `values`."""
         if isinstance(condition, Compare):
             return self.compare(condition, values)
         if isinstance(condition, Not):
