@@ -200,7 +200,10 @@ class Controller:
         self._say_goodbye()
 
     def _pause(self) -> None:
-        """Let reports gather, unless some are waiting or on their way in pieces."""
+        """Sleep briefly so that the reports of busy engines can be handled together.
+
+        Do not sleep if messages are already waiting, or a large one is arriving in pieces.
+        """
         if self._arrived_count >= ARRIVALS_MAX // 2:  # all that a turn takes from TCP
             return
         until_s = self._turn_s + self._scheduler.roster.pause_s()
@@ -371,7 +374,11 @@ class Controller:
                 self._requests.handle(session, message, buffers, now_s)
 
     def _handled(self, link: Link, number: int, now_s: float, nbytes: int = 0) -> None:
-        """Acknowledge an envelope when its content is safe; later, if its peer is returning."""
+        """Arrange to acknowledge a peer's envelope `number` once its content is recorded.
+
+        If the peer is still reconnecting after a restart, that waits until its messages have
+        been handled. Large envelopes (`nbytes`) are acknowledged without the usual delay.
+        """
         session = link.session
         if session.is_returning:
             session.backlog.append((link, number, None, ()))

@@ -54,7 +54,10 @@ class FinalAnswers:
         engine_id: EngineId,
         run_count: int,
     ) -> None:
-        """Answer the client with results of tasks that had the same number of runs."""
+        """Send a client the results of several tasks, and record them in the history.
+
+        `run_count` is the number of attempts, which must be the same for all of these tasks.
+        """
         retries = max(run_count - 1, 0)
         ended = BatchEnded(
             finished.first_number,

@@ -306,11 +306,12 @@ class Membership:
     def join(
         self, session: Session, now_s: float, report: EngineReturned | None = None
     ) -> None:
-        """Tell the core that an engine has joined or is reachable again.
+        """Tell the scheduler that an engine has joined or is reachable again.
 
-        It gets no task until the history knows it, because the next controller must ask it what
-        it has started. Only the first engines of a cluster do not wait for the recorder. One
-        with a `report` joins at once, so that the core can handle that.
+        The engine gets no task until the history knows it, because the next controller must ask
+        it what it has started. Only the first engines of a cluster do not wait for the
+        recorder. An engine that returns after a restart has a `report` of the tasks that it has
+        started; it joins at once, so that the scheduler can handle these.
         """
         self._suspects.pop(session.id, None)
         if session.engine is None:
@@ -405,7 +406,7 @@ class Membership:
                 self.pauses.note_stopped_client(session, now_s)
 
     def _report_wait_s(self, dead: Session) -> float:
-        """Return how long to wait for the report about a dead peer."""
+        """Return how long to wait for a supervisor to report why a peer has died."""
         if not dead.is_supervised:
             return 0.0
         supervisor = self._sessions.supervisor_of(dead)
@@ -512,7 +513,7 @@ class Membership:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when to check the peers whose connection is broken; None if there are none."""
         if self._recorded:
             return 0.0  # now
         if not self._suspects:
@@ -555,7 +556,10 @@ class Membership:
 
 
 def _with_last_words(cause: str, peer: PeerInfo) -> str:
-    """Complete why an engine is lost if it is an MPI rank, which no supervisor reports on."""
+    """Add the rank and its last output to the `cause` of an MPI engine's loss.
+
+    No supervisor reports on such an engine. For other engines, `cause` is returned as it is.
+    """
     if not peer.mpi_program:
         return cause
     cause += f". It was MPI rank {peer.mpi_rank}, and all ranks end together."
@@ -564,5 +568,8 @@ def _with_last_words(cause: str, peer: PeerInfo) -> str:
 
 
 def _start_of(controller_id: str) -> int:
-    """Return the number from which this controller counts envelopes; see `Receiver.restart`."""
+    """Return the number from which the controller with this id counts envelopes.
+
+    It differs between controllers, so that envelopes for an earlier one are not accepted.
+    """
     return zlib.crc32(controller_id.encode())

@@ -34,7 +34,7 @@ def give_back_memory() -> None:
 
 
 class MemoryReturn:
-    """Watches how many tasks are live and how much arrives; returns memory after each wave."""
+    """Returns freed memory to the system after a burst of many tasks or much data."""
 
     def __init__(self) -> None:
         self._peak_count = 0
@@ -56,5 +56,5 @@ class MemoryReturn:
             give_back_memory()
 
     def next_deadline_s(self) -> float | None:
-        """Return when `update` has something to do."""
+        """Return when `update` should return memory to the system; None if that is not due."""
         return self._due_s[0] if self._due_s else None

@@ -11,7 +11,10 @@ PERIOD_S = 0.5
 
 
 class Orphans:
-    """Looks for such actors regularly, so it also finds those of an earlier controller."""
+    """Closes the actors whose clients are gone.
+
+    It searches regularly, so it also finds actors from before a restart of the controller.
+    """
 
     def __init__(self, roster: Roster, sessions: Sessions) -> None:
         self._roster = roster
@@ -20,7 +23,10 @@ class Orphans:
         self._closing: set[TaskId] = set()
 
     def check_timers(self, now_s: float) -> None:
-        """Tell engines to close such actors. Do not call this while clients may return."""
+        """Tell engines to close the actors of departed clients, once their calls have run.
+
+        Do not call this after a restart while clients may still reconnect.
+        """
         if now_s < self._check_s:
             return
         self._check_s = now_s + PERIOD_S

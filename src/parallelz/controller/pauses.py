@@ -35,7 +35,10 @@ class Pauses:
         self._limits = limits
 
     def note_paused_engines(self, supervisor: Session, span_s: float, now_s: float) -> None:
-        """Stop the clocks of a supervisor's engines and their tasks for `span_s` more."""
+        """Note that a supervisor keeps its engines stopped for `span_s` more seconds.
+
+        That time counts neither as their silence nor towards the time limits of their tasks.
+        """
         for engine in filter(None, map(self._sessions.by_id.get, supervisor.children)):
             engine.paused_until_s = max(engine.paused_until_s, now_s) + span_s
             self._tasks.handle(EnginePaused(engine.id, span_s), supervisor.id, now_s)
@@ -53,10 +56,11 @@ class Pauses:
         return now_s < peer.paused_until_s + self._limits.away_grace_s
 
     def _keeps_client(self, client: Session, now_s: float) -> bool:
-        """Keep the results of a client that is known to be alive, or that no history would get.
+        """Return whether to keep waiting for a silent client, so that it gets its results.
 
-        Engines hold the large ones, and finally stop for lack of room. So they are not kept
-        for ever at the cost of other clients.
+        That is so if its process is only stopped, or if it may be asleep and there is no
+        history that would keep them. Engines hold the large results, and finally stop for lack
+        of room. So these are not kept for ever at the cost of other clients.
         """
         has_history = self._recording.has_history
         sender = client.bulk.sender

@@ -67,13 +67,16 @@ def run(args: argparse.Namespace) -> int:
 
 
 def run_key(secrets: ClusterSecrets) -> str:
-    """Return a key for this run of the cluster, which is the same after a restart."""
+    """Return the key under which the history records this life of the cluster.
+
+    It stays the same when only the controller restarts.
+    """
     tokens = "".join(secrets.infos[role].token for role in sorted(secrets.infos))
     return hashlib.sha256(tokens.encode()).hexdigest()[:32]
 
 
 def find_scheme(name: str) -> type[Room]:
-    """Return the class of a scheme, given its name or ``module:Class``.
+    """Return the class that chooses engines for tasks, given its name or ``module:Class``.
 
     Raises
     ------
@@ -123,7 +126,7 @@ class RecorderStarter:
             self._first = self._start()
 
     def __call__(self) -> subprocess.Popen[bytes]:
-        """Return a recorder that nobody has got yet."""
+        """Return a new recorder process; the first call gets the one that was started early."""
         process, self._first = self._first or self._start(), None
         children.give_input(process, self._info)
         return process

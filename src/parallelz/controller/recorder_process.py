@@ -104,7 +104,10 @@ def _end_with_parent() -> None:
 
 
 def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool:
-    """Serve until the end; return whether that was intended."""
+    """Run the recorder's loop; return True if the controller has told it to stop.
+
+    Return False if the controller has refused it, or is gone.
+    """
     poller = PeerPoller(link)
     is_ending = False
     while True:
@@ -141,7 +144,11 @@ def _receive(link: PeerLink[Message]) -> tuple[list[Message], list[Buffer]]:
 
 
 def _host_name(kind: str, path: Path) -> str:
-    """Return a name for this host; those that share a database may have equal directories."""
+    """Return the host name under which this cluster is recorded in the history.
+
+    It tells apart clusters that share a database and have the same profile path. `kind` is the
+    option `store`, and `path` is where the profile's SQLite file would be.
+    """
     if not is_postgresql(kind):
         return socket.gethostname()
     from parallelz.controller.history.keys import home_host
@@ -150,7 +157,10 @@ def _host_name(kind: str, path: Path) -> str:
 
 
 def _store_opener(kind: str, path: Path) -> Callable[[], Store]:
-    """Import only the chosen store, because a short script waits for the recorder to start."""
+    """Return a function that opens the history's database of this `kind`.
+
+    Only that store is imported, because a short script waits for the recorder to start.
+    """
     if is_postgresql(kind):
         from parallelz.controller.history.keys import history_keys
         from parallelz.store.postgres.signing import Signer

@@ -206,7 +206,10 @@ class Requests:
                 pass  # the controller has handled it
 
     def _confirm(self, session: Session, message: ConfirmTasks) -> None:
-        """Confirm tasks when they are safe. If their client leaves, store large arguments."""
+        """Tell a client when its submitted tasks would survive a kill of the controller.
+
+        If the client is leaving, its large arguments are first written to the disk.
+        """
         confirmed = TasksConfirmed(message.number_end, message.is_leaving)
         say = partial(session.control.put, confirmed)
         if not message.is_leaving:
@@ -416,7 +419,10 @@ class Requests:
             self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
 
     def _await(self, order: _Order) -> str:
-        """Reply when no engine is left to wait for; return the key for their answers."""
+        """Keep a client's request until its engines have answered or are gone, then reply.
+
+        Return the key by which the engines' answers name the request.
+        """
         key = f"{order.client.id}/{order.request_id}"
         self._orders[key] = order
         self._settle(key, ())

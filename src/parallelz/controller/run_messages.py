@@ -14,7 +14,10 @@ from parallelz.protocol.slices import Items, for_message, payload_of
 
 
 class Runs:
-    """Collects tasks of one client with the same function and number of runs."""
+    """Joins tasks for one engine into as few messages as possible.
+
+    Tasks can share a message if they have the same client, function and number of attempt.
+    """
 
     def __init__(self, sender: Sender | Stage, period_s: float, *, is_last: bool) -> None:
         self._period_s, self._is_last = period_s, is_last  # as in `RunBatch`
@@ -25,7 +28,7 @@ class Runs:
         self._numbers: list[int] = []  # as in `RunBatch`
 
     def calls(self, digest: Digest) -> bool:
-        """Return whether tasks with this function are waiting to be put."""
+        """Return whether the tasks that are collected but not yet sent have this function."""
         return self._first is not None and digest == self._digest
 
     def add(self, placed: PlaceBatch, digest: Digest, items: Items) -> None:
@@ -53,7 +56,7 @@ class Runs:
         return True
 
     def put(self) -> None:
-        """Put the waiting tasks on the link."""
+        """Queue the collected tasks for their engine, as one message."""
         first, self._first = self._first, None
         if first is None:
             return
@@ -69,7 +72,11 @@ class Runs:
         self._sender.put(RunBatch(*where, items, self._numbers, len(frames), *pacing), frames)
 
     def put_task(self, placed: PlaceBatch, work: Work, values: Sequence[KeptResult]) -> None:
-        """Put a task that has buffers, inputs or cores on the link, after the waiting ones."""
+        """Queue one task as a message of its own, after the tasks collected so far.
+
+        This is for a task with large buffers, reserved cores or inputs. `values` are the
+        results of other tasks that it takes as inputs.
+        """
         self.put()
         data, own = payload_of(work.items[placed.number - placed.origin])
         given, results = work.buffers, [value.buffers for value in values]

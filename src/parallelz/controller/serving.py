@@ -87,7 +87,10 @@ def serve(
 
 
 def _argument_files(args: argparse.Namespace, history: HistoryOptions) -> ArgumentFiles | None:
-    """Return where large arguments outlive this controller, if its tasks do."""
+    """Return the files in which large arguments survive a restart of the controller.
+
+    Return None if there is no history on disk, so that the tasks would not survive either.
+    """
     if history.store in ("none", "memory"):
         return None
     files = ArgumentFiles(settings.arguments_dir(args.profile_dir, args.cluster_id))

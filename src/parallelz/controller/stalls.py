@@ -42,7 +42,7 @@ class ExpectedEngines:
             self._lost = [*(each for each in self._lost if each[0] != offer), (offer, now_s)]
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when to check again for tasks that lack engines; None if none do."""
         is_due = self._is_short or self._scheduler.board.planner.has_misfits
         return self._check_s if is_due else None
 
@@ -95,7 +95,10 @@ class ExpectedEngines:
 
 
 class QueuedJobs:
-    """Passes on why jobs have not started, while the client that knows it is connected."""
+    """Tells clients why the batch jobs of the engines have not started yet.
+
+    One client reports the reason, which counts only while that client is connected.
+    """
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:
         self._scheduler = scheduler
@@ -104,7 +107,10 @@ class QueuedJobs:
         self._warned: set[SessionId] = set()
 
     def take(self, source: SessionId, why: str) -> None:
-        """Store the reason, and warn each client that has tasks, once."""
+        """Store `why` the batch jobs are still queued, as the client `source` reports it.
+
+        While there are no engines, each client with tasks is warned once.
+        """
         self._source, self._why = source, why
         if why and not self._scheduler.roster.engines:
             waiting = self._sessions.by_id.keys() & self._scheduler.board.tasks.clients()
@@ -116,7 +122,10 @@ class QueuedJobs:
             self._warned = waiting
 
     def explained(self, sentence: str) -> str:
-        """Add the reason to a sentence, if that says that there are no engines."""
+        """Append why the batch jobs are queued to a sentence that says there are no engines.
+
+        Any other sentence is returned as it is.
+        """
         is_known = self._why and self._source in self._sessions.by_id
         if is_known and sentence.endswith(NO_ENGINES):
             return f"{sentence}, because {self._why}"

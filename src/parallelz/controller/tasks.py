@@ -202,7 +202,11 @@ class Tasks:
             self._hold_payloads(session, message, is_safe=is_recorded and is_kept)
 
     def _send_early(self, message: SubmitTask, source: SessionId, now_s: float) -> None:
-        """Send a lone, plain task at once. It must be placed next."""
+        """Send a task to its engine before the scheduler handles it, to save time.
+
+        This happens only for a task without options or buffers while no other is unfinished.
+        The scheduler must place it next.
+        """
         placed = self._scheduler.lone_placement(message, source)
         if placed is None or message.frame_count or self._later:
             return
@@ -215,9 +219,10 @@ class Tasks:
     def _hold_payloads(
         self, session: Session, message: SubmitMessage, *, is_safe: bool
     ) -> None:
-        """Leave large payloads with the client until the tasks have ended.
+        """Delay acknowledging a submission until its tasks end, so its client keeps the data.
 
-        `is_safe`: the history has all that is needed to run the tasks.
+        `is_safe` means that the history has all that is needed to run the tasks. Otherwise
+        their data is written to the disk if the client leaves.
         """
         if isinstance(message, SubmitMap) and (count := len(message.items)) > 1:
             first = message.first_number
@@ -288,7 +293,10 @@ class Tasks:
         return True
 
     def restore_slice(self, task: RestoredTask, definition: Definition, now_s: float) -> None:
-        """Accept a slice of unfinished tasks that the history has completely."""
+        """Accept consecutive unfinished tasks of a map from the history, after a restart.
+
+        The history must have their arguments.
+        """
         assert task.items is not None
         first = number_of(task.task_id)
         event = SubmitMap(first, task.digest, task.submitted_s, task.items, task.options)
@@ -382,7 +390,11 @@ class Tasks:
             self._catch_up(now_s)
 
     def _answer_early(self, event: TaskFinished, source: SessionId, now_s: float) -> None:
-        """Send the small result of a lone, plain task at once. It must be ended next."""
+        """Send a result to its client before the scheduler handles it, to save time.
+
+        This happens only for the small result of a task without options while no other is
+        unfinished. The scheduler must end that task next.
+        """
         task = self._scheduler.lone_success(event, source)
         if task is None or event.frame_count or self.data.lineage.reruns:
             return
@@ -478,8 +490,9 @@ class Tasks:
     ) -> None:
         """Tell the supervisor to end an engine, and to replace it if `restart` is set.
 
-        An engine without a supervisor is asked itself. With `restart` it crashes, after which a
-        launcher replaces all MPI ranks. They are asked, too, because it may hold the GIL.
+        An engine without a supervisor gets the order itself. With `restart` it then crashes,
+        after which a launcher replaces all MPI ranks. The other ranks get the order, too,
+        because the engine's task may hold the GIL.
         """
         engine = self._sessions.by_engine[engine_id]
         if (supervisor := self._sessions.supervisor_of(engine)) is not None:
@@ -529,7 +542,7 @@ class Tasks:
         return bool(engine.depot or self._locations.values or self.data.staging.stages)
 
     def _end(self, action: EndBatch, event: Event | None, buffers: Sequence[Buffer]) -> None:
-        """Answer the client, and record the ends."""
+        """Send the outcome of tasks to their client and to the history."""
         work = self._work[action.session_id, action.origin]
         if buffers and action.by_result and isinstance(event, TaskFinished):
             self.data.lineage.hold(action, work, KeptResult(event.data, buffers))
@@ -630,7 +643,7 @@ def ids_of(source: SessionId, message: SubmitMessage) -> list[TaskId]:
 def _defining(
     engine: Session, digest: Digest, definition: Definition
 ) -> Iterator[tuple[DefineFunction, Sequence[Buffer]]]:
-    """Yield the definitions that an engine still needs before it can run this function."""
+    """Yield the messages that send an engine a function, and the data that it still lacks."""
     parts = definition.parts
     sizes = [(part, each.nbytes) for part, each in parts.items()]
     for part in engine.sent.add(digest, definition.nbytes, sizes):
@@ -646,7 +659,10 @@ def _define(digest: Digest, definition: Definition) -> tuple[DefineFunction, Seq
 def _trace_of(
     message: SubmitMessage, options: TaskOptions | None, index: int = 0
 ) -> tuple[str, float] | None:
-    """Return the span to which a task of a submission belongs, and when it was submitted."""
+    """Return the parent span of a task for tracing, and its time of submission.
+
+    `index` is the task's position in a map. Return None if the task is not traced.
+    """
     parent = None if options is None else options.tags.get(TRACE_TAG)
     if parent is None:
         return None

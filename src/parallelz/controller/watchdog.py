@@ -50,7 +50,7 @@ CHECK_PERIOD_S = 1.0
 
 
 def take_place(runtime_dir: Path, end_by: int = SIGKILL) -> int:
-    """Take over a directory, and end the watchdog and the controller that use it.
+    """Lock a cluster's runtime directory, and end an earlier watchdog and controller there.
 
     Parameters
     ----------

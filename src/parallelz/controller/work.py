@@ -41,5 +41,5 @@ class KeptResult(NamedTuple):
 
     @property
     def is_large(self) -> bool:
-        """Whether the history keeps it only if its client was not connected."""
+        """Whether the result is so large that the history normally keeps only its size."""
         return not keeps(len(self.data) + sum(map(size_of, self.buffers)))

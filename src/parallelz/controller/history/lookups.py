@@ -73,7 +73,7 @@ class LookUps:
         self._ask_again_s = math.inf
 
     def ask(self, task_ids: list[TaskId], now_s: float) -> None:
-        """Find out how these tasks ended, and tell the core."""
+        """Look up in the history how these tasks ended, and tell the scheduler."""
 
         def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
             ends: dict[TaskId, PastEnd] = {}
@@ -113,11 +113,11 @@ class LookUps:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when to ask the history again about unknown tasks; None if there are none."""
         return self._ask_again_s if self._coming else None
 
     def check_timers(self, now_s: float) -> None:
-        """Ask again about tasks that may have been on their way."""
+        """Ask the history again about unknown tasks whose submission may have been delayed."""
         if now_s < self._ask_again_s:
             return
         self._ask_again_s = math.inf

@@ -100,13 +100,13 @@ class RecorderProcess(Protocol):
     pid: int
 
     def poll(self) -> int | None:
-        """Return the exit code; None while it runs."""
+        """Return the recorder's exit code, or None while it runs."""
 
     def kill(self) -> None:
-        """Kill it."""
+        """Kill the recorder process."""
 
     def wait(self) -> int:
-        """Wait for its end; return the exit code."""
+        """Wait until the recorder exits, and return its exit code."""
 
 
 OnAnswer = Callable[[Reply, Sequence[Buffer], float], None]
@@ -285,7 +285,11 @@ class Recording:
         engine: Session | None,
         client: Session | None,
     ) -> None:
-        """Record the end of tasks of a client that succeeded; see `ended`."""
+        """Record in the history that several tasks of the client `session_id` have ended.
+
+        The answer must have been queued for that client before. `engine` and `client` are None
+        if they are gone.
+        """
         item: RecordItem | None = None
         if self._start is not None:
             engine_uuid = "" if engine is None else engine.id
@@ -298,7 +302,10 @@ class Recording:
         self._add_end(item, task_ids, engine, client if is_behind(client) else None)
 
     def _keep_unclaimed(self, session_id: SessionId, count: int, nbytes: int) -> None:
-        """Record that only the history has results, because their client is not connected."""
+        """Record that a client was not connected to get `count` results of `nbytes` in all.
+
+        Only the history has them now, so users are warned if it may soon delete such results.
+        """
         if self._start is None:
             return
         if session_id not in self._absent:
@@ -314,7 +321,11 @@ class Recording:
         engine: Session | None,
         client: Session | None,
     ) -> None:
-        """Record the end of tasks; if a client is given, only when it has the results."""
+        """Queue the record `item` for the end of tasks; it is None if there is no history.
+
+        If `engine` and `client` are given, the record waits until the client has the results,
+        and the engine keeps them meanwhile.
+        """
         if item is not None:
             self._restart_progress_clock()
         if engine is not None and client is not None:
@@ -326,7 +337,10 @@ class Recording:
             self._note_ends(task_ids, is_recorded=item is not None)
 
     def _note_ends(self, task_ids: Sequence[TaskId], *, is_recorded: bool) -> None:
-        """Release what was held until the end of tasks, when the latest record is stored."""
+        """Acknowledge the messages that were waiting for these tasks to end.
+
+        With `is_recorded`, that happens only after the record of their end is stored.
+        """
         if self.pending_acks.awaits_ends:
             self.pending_acks.ended(task_ids, self._target if is_recorded else None)
 
@@ -338,7 +352,7 @@ class Recording:
         logger.warning(OMITTED, message.task_id, size_text(size))
 
     def _restart_progress_clock(self) -> None:
-        """Restart the clock of progress if nothing was waiting to be stored."""
+        """Restart the timer that detects a stuck recorder, if it had nothing to store."""
         if not self.pending_acks.awaits_records:
             self._progress_s = self._clock()
 
@@ -350,7 +364,11 @@ class Recording:
     def engine_lost(
         self, engine: Session | None, cause: str, report: PendingAck | None
     ) -> None:
-        """Record the loss of an engine, if any, after all ends; then release its report."""
+        """Record that an engine is lost, after the outcomes of tasks that are still waiting.
+
+        `engine` is None if there is nothing to record. `report` is the supervisor's message
+        about the loss, which is acknowledged once all this is stored.
+        """
 
         def add() -> None:
             if engine is not None and engine.engine is not None:
@@ -361,7 +379,11 @@ class Recording:
         self._after_ends(add)
 
     def _after_ends(self, act: Callable[[], None]) -> None:
-        """Call `act` after the records that wait for a saved map's disk, or for room."""
+        """Call `act` after all delayed outcomes of tasks have been queued for the history.
+
+        An outcome is delayed until its saved map is on the disk, or the recorder has room for
+        it.
+        """
         self.unsaved.call_after(partial(self._unclaimed.call_when_recorded, act))
 
     def _release_when_recorded(self, hold: PendingAck) -> None:
@@ -424,7 +446,10 @@ class Recording:
             self.link.mark_dirty()
 
     def start_recorder(self) -> None:
-        """Start the first recorder, unless a record has done so. A short run waits for it."""
+        """Start the first recorder process, unless that has been done.
+
+        It starts early because a short script would otherwise wait for it when it ends.
+        """
         if self._process is None and not self._is_launch_due:
             self._launch()
 
@@ -448,7 +473,10 @@ class Recording:
     # -- what it has -----------------------------------------------------------------------
 
     def attach(self, link: Link) -> Link:
-        """Continue with this recorder where the last one stopped."""
+        """Use the link of a recorder that has connected, and return it.
+
+        The recorder gets all records that its predecessor has not acknowledged.
+        """
         if self.link is not None and self.link.session is not link.session:
             # An acknowledgement of the last recorder may come late, and means other envelopes.
             self.link.sender = Sender()
@@ -476,7 +504,7 @@ class Recording:
 
     @property
     def _target(self) -> int:
-        """Number of the envelope that contains the latest record."""
+        """The number of the envelope that takes the latest record to the recorder."""
         made = self._acked_before + self._sender.number
         return made + bool(self._sender.waiting) + bool(self._records)
 
@@ -528,7 +556,10 @@ class Recording:
             self._unclaimed.put(item, hold, task_ids)
 
     def _add_unclaimed(self, item: RecordItem) -> int:
-        """Send the record of a large result; return the number of its envelope."""
+        """Send the recorder a large result that no client may have.
+
+        Return the number of the envelope that contains it.
+        """
         if isinstance(item, Unencoded) and not item.frames:
             item = item.encode()
         nbytes = sum(map(size_of, item.frames)) if isinstance(item, Unencoded) else len(item)
@@ -540,9 +571,9 @@ class Recording:
         return self._target
 
     def _has_room_for_more(self) -> bool:
-        """Whether the next large unclaimed result can be recorded now.
+        """Whether the recorder can take another large result that no client may have.
 
-        If recording has failed, `_add` drops what exceeds its limit.
+        It is also true if recording has failed; `_add` then drops what exceeds its limit.
         """
         return self.unrecorded_bytes <= UNCLAIMED_WAITING_BYTES_MAX or not self._is_holding_back
 
@@ -586,7 +617,7 @@ class Recording:
         return min(failed_s, self._progress_s + max(unrecorded_s, STUCK_S))
 
     def _ack_unrecorded(self) -> None:
-        """Acknowledge everything unrecorded, because recording has failed, and say why."""
+        """Stop waiting for the failed recorder: acknowledge all messages, and warn users."""
         self._is_holding_back = False
         self._caught_up_count = -1
         self._unclaimed.record_more()
@@ -636,10 +667,11 @@ class Recording:
         return True
 
     def inquire(self, question: Question, what: object, on_answer: OnAnswer) -> bool:
-        """Send one of the controller's own queries; otherwise like `ask`.
+        """Send the history a query of the controller itself; return False if there is none.
 
-        It also waits for results that are still to be recorded: tasks that have ended would
-        otherwise seem to be lost.
+        `question` names a method of `Store`, `what` has its arguments, and `on_answer` gets the
+        reply. The query waits for results that are still to be recorded, because tasks that
+        have ended would otherwise seem to be lost.
         """
         if self._start is None:
             return False
@@ -657,7 +689,7 @@ class Recording:
         return self._next_question
 
     def answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
-        """Handle the answer to the controller's own query, or pass it on to who has asked."""
+        """Deliver the recorder's answer to the client that has asked, or to the controller."""
         if (on_answer := self._own.pop(reply.request_id, None)) is not None:
             on_answer(reply, buffers, now_s)
         elif (asked := self._askers.pop(reply.request_id, None)) is not None:
@@ -671,7 +703,7 @@ class Recording:
         return self._sender.kept_bytes + waiting
 
     def dump(self) -> dict[str, object]:
-        """Return its state, for a bug report."""
+        """Return the state of the recording, for a bug report."""
         return {
             "is_kept": self._start is not None,
             "pid": None if self._process is None else self._process.pid,
@@ -685,7 +717,7 @@ class Recording:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when records must be sent, or the recorder checked; None if nothing waits."""
         if self._flush_by_s is not None:
             return self._flush_by_s  # soon, and the other timers are checked then
         if (due_s := self.spilled.next_deadline_s()) is not None:
@@ -713,7 +745,11 @@ class Recording:
             self._replace(self._process, code, now_s)
 
     def _replace(self, dead: RecorderProcess, code: int, now_s: float) -> None:
-        """Start another recorder. While the limit forbids that, let nobody wait for one."""
+        """Start another recorder in the place of one that has exited with `code`.
+
+        If it has been restarted too often, warn users and answer all open queries with an error
+        instead, so that nobody waits for it.
+        """
         self._note_failing()
         error = _last_words(dead) or f"it exited with code {code}; see the controller's log"
         killed_after_s = now_s - self._launched_s if code == -SIGKILL else 0.0

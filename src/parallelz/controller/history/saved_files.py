@@ -23,16 +23,17 @@ Ends = list[tuple[str, ItemEnd]]
 
 
 class Written(NamedTuple):
-    """The outcome of several lists of `Ends`."""
+    """Reports that the thread has written `list_count` lists of results, or failed to."""
 
     list_count: int
     failures: dict[str, str]  # the causes, by folder
 
 
 class SavedFiles:
-    """Saves ends and serves requests, in order. So a request sees all earlier ends.
+    """A thread that writes the results of saved maps, and answers requests about them.
 
-    The ends that arrive during one write are the next group, which is synced once.
+    It works in order, so a request sees all earlier results. The results that arrive during one
+    write are written together next, and synced once.
 
     Attributes
     ----------
@@ -49,7 +50,7 @@ class SavedFiles:
         self._thread.start()
 
     def put(self, job: Ends | bytes) -> None:
-        """Queue ends, or a request of `store.saved_requests`."""
+        """Queue results to write, or an encoded request of `store.saved_requests`."""
         self._jobs.put(job)
 
     def finish(self) -> None:

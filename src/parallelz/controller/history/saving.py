@@ -31,7 +31,7 @@ WARNING_PERIOD_S = 60.0
 
 
 class Saving:
-    """Saves the ends of tasks that have `TaskOptions.saved`.
+    """Writes the outcomes of tasks to the disk if their map has ``save_as=``.
 
     Attributes
     ----------
@@ -61,7 +61,10 @@ class Saving:
         engine: Session | None,
         pass_on: Callable[[], None],
     ) -> None:
-        """Call `pass_on` when the ends of tasks in `ending` are saved, or that has failed."""
+        """Save the outcomes of tasks, then call `pass_on`, even if saving has failed.
+
+        Only tasks that are listed in `ending` are saved. `engine` keeps the results meanwhile.
+        """
         own: Ends = []
         nbytes = 0
         for ended, frames in ends:
@@ -85,7 +88,7 @@ class Saving:
         self.is_behind = self._waiting_bytes > BACKLOG_BYTES_MAX
 
     def ask(self, client: Session, message: AskSaved) -> None:
-        """Answer a request after all earlier ends are saved."""
+        """Answer a client's request about a saved map, after all earlier results are saved."""
         self._askers.append((client, message.request_id))
         self._put(message.data)
 
@@ -98,7 +101,7 @@ class Saving:
         self._files.put(job)
 
     def advance(self) -> None:
-        """Pass on what is saved, and send replies."""
+        """Deliver the results that the thread has saved by now, and its replies to requests."""
         while self._files is not None and self._files.outcomes:
             outcome, self._silent_since_s = self._files.outcomes.popleft(), None
             if isinstance(outcome, bytes):
@@ -123,7 +126,7 @@ class Saving:
             )
 
     def finish(self) -> None:
-        """Wait until all ends so far are saved, and pass them on."""
+        """Wait until all results so far are saved, and deliver them."""
         if self._files is not None:
             self._files.finish()
             self.advance()
@@ -143,7 +146,7 @@ class Saving:
 def ends_in(
     client: SessionId, batch: BatchEnded, frames: Sequence[Buffer]
 ) -> Iterator[tuple[TaskEnded, Sequence[Buffer]]]:
-    """Yield the end of each task of a slice, with its frames."""
+    """Split a message that ends many tasks into one for each task, with its buffers."""
     items = with_frames(batch.data, frames)
     for place, number in enumerate(batch.each_number):
         data, own = payload_of(items[place], batch.head)

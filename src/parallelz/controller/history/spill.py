@@ -34,7 +34,7 @@ POLL_PERIOD_S = 0.01  # while files are written
 
 
 class StoredWork(msgspec.Struct, array_like=True):
-    """The arguments of tasks with consecutive numbers, as places in `Head.sizes`."""
+    """Where the arguments of consecutive tasks are in a file: indices of its buffers."""
 
     client: SessionId
     first_number: int
@@ -71,7 +71,10 @@ def _key_of(task_id: TaskId) -> Digest:
 def _values_for(
     work: Work, results: Mapping[TaskId, KeptResult]
 ) -> Iterator[tuple[Digest, Definition]]:
-    """Yield what these tasks need apart from their arguments, if the history lacks it."""
+    """Yield the large function and input results that tasks need, each with its key.
+
+    These are what the history lacks, apart from the tasks' own arguments.
+    """
     if not work.definition.is_recorded:
         yield from work.definition.parts.items()
         yield work.digest, work.definition
@@ -81,7 +84,7 @@ def _values_for(
 
 
 class _Draft:
-    """A file that is still to be written."""
+    """The content of a file for large arguments, while it is being collected."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -170,13 +173,17 @@ class SpilledArguments:
     # -- live tasks ------------------------------------------------------------------------
 
     def add(self, client: SessionId, first_number: int, work: Work) -> None:
-        """Record that only the client and the controller have a part of these tasks."""
+        """Note that the history lacks data that these tasks need, such as large arguments.
+
+        `keep` writes that data to the disk if the client leaves. `first_number` is that of the
+        first task.
+        """
         if self._store is not None and not work.files:
             work.is_large = True
             self._works.setdefault(client, {})[first_number] = work
 
     def ended(self, client: SessionId, first_number: int, work: Work) -> None:
-        """Record that the tasks of a large `work` have ended."""
+        """Note that tasks with large arguments have ended, so that their files can go."""
         works = self._works.get(client, {})
         if works.pop(first_number, None) is not None and not works:
             del self._works[client]
@@ -245,7 +252,10 @@ class SpilledArguments:
     # -- results that were handed over -----------------------------------------------------
 
     def keep_result(self, key: str, block: Buffer) -> str | None:
-        """Store a result, once. Return why that has failed; "": it is safe; None: not yet."""
+        """Write a result that a leaving host has handed over to the disk, unless it is there.
+
+        Return "" once it is safe, None while it is being written, and otherwise the error.
+        """
         if self._store is None:
             return ""
         if key not in self._results:
@@ -257,12 +267,15 @@ class SpilledArguments:
         return self._files[self._results[key]].error
 
     def drop_result(self, key: str) -> None:
-        """Remove a result, if it was stored."""
+        """Remove the file of a result that a host had handed over, if there is one."""
         if key in self._results:
             self._release([self._results.pop(key)])
 
     def take_results(self) -> list[tuple[str, Buffer]]:
-        """Return, once, the keys and bytes of the results that `load` has found."""
+        """Return the results that hosts had handed to an earlier controller, with their keys.
+
+        `load` finds them on the disk. Each is returned only once.
+        """
         results, self._earlier_results = self._earlier_results, []
         return results
 
@@ -310,7 +323,7 @@ class SpilledArguments:
             act(self._complaints.pop(client, ""))
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when to check for finished writes; None if no file is being written."""
         return self._check_s if self._written_count < self._put_count else None
 
     def check_timers(self, now_s: float) -> None:
@@ -425,7 +438,10 @@ class SpilledArguments:
         return work
 
     def result_of(self, task_id: TaskId) -> KeptResult | None:
-        """Return the result of a task that restored ones need, if an earlier one stored it."""
+        """Return a task's result if an earlier controller has written it to the disk.
+
+        It does so for large results that unfinished tasks need as inputs.
+        """
         value = self._value(_key_of(task_id))
         return None if value is None else KeptResult(value.data, value.buffers)
 

@@ -70,7 +70,7 @@ class Unclaimed:
         self.record_more()
 
     def call_when_recorded(self, act: Callable[[], object]) -> None:
-        """Call `act` when everything is recorded that waits now."""
+        """Call `act` after all large results that wait now have been sent to the recorder."""
         if self._waiting:
             self._waiting.append(act)
         else:
@@ -101,7 +101,10 @@ class RetentionWarning:
         self._bytes = 0
 
     def take(self, nbytes: int) -> str:
-        """Add the size of such a result; return a warning for users, once, or ""."""
+        """Count `nbytes` of results whose client was not connected; return a warning or "".
+
+        The warning comes once, when such results fill half of the history.
+        """
         self._bytes += nbytes
         if self._bytes_max is None or self._bytes * FULL_PART < self._bytes_max:
             return ""
@@ -115,7 +118,7 @@ class RetentionWarning:
 
 
 def is_behind(client: Session | None) -> bool:
-    """Whether too many results wait here for a client."""
+    """Return whether too many bytes wait at the controller for this client to read them."""
     return client is not None and client.bulk.sender.kept_bytes > BACKLOG_BYTES_MAX
 
 

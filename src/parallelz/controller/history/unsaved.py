@@ -19,7 +19,10 @@ class _Waiting(NamedTuple):
 
 
 class Unsaved:
-    """Delays answers and records, in order, while engines keep the results.
+    """Delays the outcomes of tasks until their saved map is on the disk, keeping their order.
+
+    Neither the client nor the history gets an outcome earlier, and the engine keeps it
+    meanwhile.
 
     Parameters
     ----------
@@ -37,7 +40,10 @@ class Unsaved:
         return len(self._waiting)
 
     def put(self, engine: Session | None, pass_on: Callable[[], None]) -> None:
-        """Hold the engine's envelope until `pass_on` has answered and recorded its ends."""
+        """Queue `pass_on`, which delivers and records outcomes once they are saved.
+
+        The engine's message is not acknowledged until then, so the engine keeps the results.
+        """
         hold = (
             None if engine is None else self._pending_acks.hold_for_write(engine.result_holder)
         )
@@ -49,18 +55,18 @@ class Unsaved:
             self.call_after(partial(self._release, self._pending_acks.hold_for_write(link)))
 
     def call_after(self, act: Callable[[], object]) -> None:
-        """Call `act` when all ends that wait now have been passed on."""
+        """Call `act` when all outcomes that now wait for the disk have been delivered."""
         if self._waiting:
             self._waiting[-1].followers.append(act)
         else:
             act()
 
     def has_ends_of(self, engine: Session) -> bool:
-        """Return whether any waiting end is from this engine."""
+        """Return whether any outcome that waits for the disk comes from this engine."""
         return any(each.engine is engine for each in self._waiting)
 
     def pass_on_first(self) -> None:
-        """Pass on the ends of the oldest `put`."""
+        """Deliver the outcomes that have waited longest, because they are now saved."""
         engine, hold, pass_on, followers = self._waiting.popleft()
         if engine is None or hold is None:
             pass_on()

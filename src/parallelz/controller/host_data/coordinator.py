@@ -42,7 +42,7 @@ _UNMEASURED = DepotMeasured(0, 0)
 
 
 class HostData:
-    """All that the controller does for values on other hosts.
+    """Manages the large results and arguments that stay on the hosts of engines.
 
     Parameters
     ----------
@@ -102,7 +102,7 @@ class HostData:
             self.hand_over.advance()
 
     def advance(self) -> None:
-        """Perform what has been decided about values, and send the tasks that can start."""
+        """Order the planned transfers of large data, and send the tasks that have theirs."""
         changed: list[str] = []
         if self.locations.actions:
             changed = self.transfers.perform()
@@ -118,7 +118,10 @@ class HostData:
             self.locations.site(engine.depot, "depot", engine.peer.host)
 
     def want(self, input_id: TaskId, task_id: TaskId) -> None:
-        """Keep a result for a task; if it is being computed on another host, keep it there."""
+        """Keep the result of the task `input_id`, because the task `task_id` needs it.
+
+        If that result is being computed on another host, its engine is told to leave it there.
+        """
         sites = self.locations.sites
         if len(sites) > 1 and input_id not in self.inputs.wanted:
             batch = self._scheduler.tasks.find(input_id)
@@ -188,7 +191,7 @@ class HostData:
         return is_awaited or task_id in self._scheduler.tasks
 
     def loads(self) -> list[HostLoad]:
-        """Return what each depot holds and has moved."""
+        """Return how much large data each host holds, has sent and has received."""
         return [
             HostLoad(
                 site.host,

@@ -1,4 +1,4 @@
-"""Keeps a host that is leaving until its values are safe elsewhere.
+"""Delays the departure of a host until its large results have been copied elsewhere.
 
 A host leaves when all its engines are being drained, or its depot says so. Its engines are
 released only after the hand-over, because their launcher may then end the whole job.
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 
 class HandOver:
-    """The departures of all depots.
+    """Copies the large results of hosts that are leaving, and then lets these hosts go.
 
     Parameters
     ----------
@@ -74,7 +74,10 @@ class HandOver:
             self._told.clear()
 
     def _hand_over(self, site: Site, peer: Session) -> bool:
-        """Return whether a depot has no value that would be lost with it."""
+        """Continue to copy a leaving host's results elsewhere; return whether all are safe.
+
+        `site` is the host's depot, and `peer` is its session.
+        """
         state = self._transfers.locations.hand_over(site, self._bytes_max)
         errors = {
             self._spilled.keep_result(value.key, self._transfers.bytes[value.key].buffers[0])

@@ -28,7 +28,7 @@ from parallelz.store.restored import Ends, ended_from
 
 
 class Inputs:
-    """The inputs of all live tasks.
+    """The results of tasks that unfinished tasks take as arguments.
 
     Parameters
     ----------
@@ -61,7 +61,7 @@ class Inputs:
         self.gathering = Gathering(board, self.wanted)
 
     def want(self, input_id: TaskId, task_id: TaskId) -> None:
-        """Keep a result for a task, when it arrives."""
+        """Note that the task `task_id` needs the result of `input_id`, so that it is kept."""
         self.wanted.setdefault(input_id, {})[task_id] = None
 
     def release(self, input_id: TaskId, task_id: TaskId) -> None:
@@ -100,7 +100,10 @@ class Inputs:
         self.offer(input_id, result)
 
     def ask(self, action: AskValues) -> None:
-        """Get the results of ended tasks; the core is told about each."""
+        """Get the results of finished tasks from their client, or else from the history.
+
+        The scheduler is then told for each whether it is available.
+        """
         missing: list[TaskId] = []
         for task_id in action.task_ids:
             if task_id in self.values:
@@ -141,7 +144,10 @@ class Inputs:
         self.answer(message.task_id)
 
     def answer(self, task_id: TaskId) -> None:
-        """Tell the core whether an input is there, unless it is being computed again."""
+        """Tell the scheduler whether a task's result is available as an input.
+
+        If the result was lost and is being computed again, the scheduler is told later.
+        """
         value = self._locations.results.get(task_id)
         if value is None or not value.loss:
             self.later(ValueProvided(task_id, is_held=task_id in self.values))

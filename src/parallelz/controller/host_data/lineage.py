@@ -79,7 +79,11 @@ class Lineage:
         transfers.recompute = self._recompute
 
     def hold(self, action: EndBatch, work: Work, result: KeptResult) -> None:
-        """Hold the result of a task for its client, if it has stayed on its host."""
+        """Register a task's result for its client, if it is large and has stayed on its host.
+
+        If the task has retries left, `work` is kept, so that a lost result can be computed
+        again.
+        """
         (task_id,) = action.task_ids()
         marker = first_marker(result.buffers)
         if marker is None or task_id in self.reruns:
@@ -121,7 +125,11 @@ class Lineage:
         return None if marker is None else self._locations.values.get(marker.key)
 
     def _recompute(self, task_id: TaskId) -> bool:
-        """Run a task again, or use the result of its last rerun; return whether possible."""
+        """Replace the lost result of a task; return False if that is impossible.
+
+        The task runs again, unless it is already doing so or an earlier rerun's result still
+        exists.
+        """
         recipe = self._recipes.get(task_id)
         if recipe is None or recipe.rerun_id:
             return recipe is not None

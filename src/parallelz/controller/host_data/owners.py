@@ -20,7 +20,7 @@ CHECK_PERIOD_S = 2.0
 
 
 class Owners:
-    """The values that each client holds.
+    """Tracks which large results each client still needs, so that hosts keep them.
 
     Parameters
     ----------
@@ -38,13 +38,19 @@ class Owners:
         self._checked_s = 0.0
 
     def hold(self, client: SessionId, key: str, nbytes: int, site: Site | None = None) -> Value:
-        """Hold a value for a client that knows of it, or is about to be told."""
+        """Keep a large value on its hosts until `client` releases it, and return it.
+
+        The value is registered if `key` is new. If `site` is given, it has a complete copy.
+        """
         value = self._locations.hold(key, nbytes, client, site)
         self._held.setdefault(client, {})[key] = value
         return value
 
     def presume(self, key: str, nbytes: int) -> Value:
-        """Return a value that a site reports; hold it for its client until that says no."""
+        """Return the large value with this key, which a host has reported having.
+
+        The client for which it was computed is presumed to need it, until that client says no.
+        """
         known = self._locations.values.get(key)
         if known is not None and not known.task_id and known.holders:
             return known  # an argument, or presumed before
@@ -56,7 +62,7 @@ class Owners:
         return self.hold(owner, key, nbytes)
 
     def release(self, client: SessionId, keys: Iterable[str]) -> None:
-        """Stop holding these values for a client."""
+        """Note that a client no longer needs the large values with these keys."""
         held, presumed = self._held.get(client, {}), self._presumed.get(client, {})
         for key in keys:
             presumed.pop(key, None)
@@ -71,11 +77,14 @@ class Owners:
             self._presumed.pop(client, None)
 
     def part(self, client: SessionId) -> None:
-        """Note that a client has ended, so that nothing is held for it any more."""
+        """Note that a client has exited, so that its large results can be freed."""
         self._until_s.put(client, 0.0)
 
     def check_timers(self, now_s: float, is_needed: Callable[[TaskId], bool]) -> None:
-        """Ask clients about presumed values, and release those of clients that are gone.
+        """Free the large results of clients that are gone, and ask others about doubtful ones.
+
+        A result is doubtful if a host has reported it, and its client is only presumed to need
+        it.
 
         Parameters
         ----------

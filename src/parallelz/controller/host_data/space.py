@@ -20,7 +20,7 @@ CROWDED_SHARE = 0.5  # of the limit of a host's memory; beyond it, idle spare co
 
 
 class HostSpace:
-    """The space on all hosts."""
+    """Frees room for large results on hosts, by deleting spare copies and moving values."""
 
     def __init__(self, transfers: Transfers, staging: Staging) -> None:
         self._transfers = transfers
@@ -55,7 +55,10 @@ class HostSpace:
         )
 
     def fetch_again(self, depot: Session, ended: FetchEnded) -> None:
-        """Repeat a transfer that has found no room, if spare copies can give way."""
+        """Retry a transfer that failed because its host was full, if copies there can go.
+
+        Only copies that other hosts have, too, are deleted.
+        """
         site = self._locations.sites.get(depot.depot)
         value = self._locations.values.get(ended.key)
         if site is None or value is None or site.id not in value.arriving:

@@ -25,7 +25,7 @@ DETOURS_COUNT_MAX = 10_000
 
 
 class _Staged:
-    """A message for an engine; it holds the controller's own values that it refers to."""
+    """A message that waits until the large values in it have reached its engine's host."""
 
     def __init__(self, message: Message) -> None:
         self.message = message
@@ -38,7 +38,7 @@ class _Staged:
 
 
 class Stage:
-    """The messages for one engine, in order."""
+    """The queue of messages for one engine that wait for large values to reach its host."""
 
     def __init__(self, engine: Session, transfers: Transfers) -> None:
         self.engine = engine
@@ -48,7 +48,11 @@ class Stage:
         self._next = _Staged(Message())
 
     def share(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Return markers for buffers of the next message that other engines need, too."""
+        """Return references to send instead of large buffers that several engines need.
+
+        The buffers then travel once to each host. If they are small, or the engine's host has
+        no depot, they are returned as they are.
+        """
         if not buffers or self.depot is None:
             return buffers
         shared = self._transfers.share(buffers, self._next)
@@ -63,7 +67,7 @@ class Stage:
         return self._transfers.locations.sites.get(self.engine.depot)
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Send a message as soon as its values are there; see `Staging.advance`."""
+        """Queue a message, which is sent when its large values are on the engine's host."""
         if not (buffers or self.waiting):
             self.engine.bulk.put(message)
             return
@@ -78,7 +82,7 @@ class Stage:
 
 
 class Staging:
-    """The stages of all engines.
+    """Holds messages for engines back until the large values in them are on their hosts.
 
     Parameters
     ----------
@@ -111,14 +115,20 @@ class Staging:
         self._detours: LRU[TaskId, str] = LRU(DETOURS_COUNT_MAX)
 
     def stage_of(self, engine: Session) -> Stage:
-        """Return the stage of an engine. The caller must call `advance` after using it."""
+        """Return the queue for an engine's messages that may have to wait for large values.
+
+        The caller must call `advance` after using it.
+        """
         self.is_due = True
         if engine not in self.stages:
             self.stages[engine] = Stage(engine, self._transfers)
         return self.stages[engine]
 
     def recall(self, engine: Session, runs: Iterable[tuple[TaskId, int]]) -> None:
-        """Forget tasks that an engine is asked to give back, so that they block nothing."""
+        """Drop recalled tasks that still wait for data, so that they block no later ones.
+
+        `runs` has the id of each task, and the number of its attempt.
+        """
         if (stage := self.stages.get(engine)) is None:
             return
         recalled = set(runs)
@@ -191,7 +201,10 @@ class Staging:
         return target.id in value.copies
 
     def _admits(self, stage: Stage, staged: _Staged, value: Value) -> bool:
-        """Return whether the controller may fetch the values of a message now."""
+        """Return whether the controller has room to fetch a message's large values itself.
+
+        It does that for an engine whose host has no depot, or no room.
+        """
         here = self._locations.controller
         if staged in self._admitted or here.id in value.copies:
             return True
@@ -227,14 +240,14 @@ class Staging:
             self._release(stage.sent.popleft())
 
     def waiting_tasks(self) -> Iterable[TaskId]:
-        """Yield the first task of each engine that is held back."""
+        """Yield for each engine the first task that waits for large values to arrive."""
         for stage in self.stages.values():
             messages = (staged.message for staged in stage.waiting)
             if task := next((each for each in messages if isinstance(each, RunTask)), None):
                 yield task.task_id
 
     def needed_keys(self, site: Site) -> set[str]:
-        """Return the keys of the values that the engines of a depot have yet to open."""
+        """Return the keys of the values that tasks on a host need and have not opened yet."""
         stages = [stage for stage in self.stages.values() if stage.depot is site]
         for stage in stages:
             self._release_received(stage)  # a result that needs room cannot wait for the timer
@@ -261,7 +274,10 @@ class Staging:
                 self._locations.evict(value, here)
 
     def why(self, task_id: TaskId) -> str:
-        """Return what to add to the sentence that says why a task waits, or how it ended."""
+        """Return a clause on the data that a task waits for, or on its detour; "" if none.
+
+        It is appended to the sentence that says why the task waits, or how it has ended.
+        """
         detour = self._detours.get(task_id, "")
         detour = (
             detour and f"; its data takes a detour through the controller, because {detour}"

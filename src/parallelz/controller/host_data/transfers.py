@@ -69,7 +69,7 @@ TransferMessage = (
 
 
 class Transfers:
-    """The controller's end of all transfers.
+    """Carries out transfers of large values: sends orders to hosts, and relays their data.
 
     Attributes
     ----------
@@ -106,7 +106,11 @@ class Transfers:
     def share(
         self, buffers: Sequence[Buffer], holder: Hashable
     ) -> tuple[Value, list[bytes]] | None:
-        """Make buffers of the controller a value; return it and its markers, if it is large."""
+        """Register large buffers of the controller as a value that hosts can fetch.
+
+        Return the value, and the markers to send instead of the buffers; None if they are too
+        small or cannot be shared. The value is kept until `holder` releases it.
+        """
         known = self._shared.get(id(buffers))
         if known is not None and self.locations.values.get(known[0].key) is known[0]:
             known[0].holders[holder] = None
@@ -178,7 +182,10 @@ class Transfers:
                 pass  # `HostSpace` answers it
 
     def _site_of(self, session: Session, message: TransferMessage) -> Site | None:
-        """Return the site of a peer; None if it is a depot whose successor has taken over."""
+        """Return the entry for the copies of values that a client or depot holds.
+
+        Return None for a depot that a newer process has replaced.
+        """
         if session.role == "client":
             site = self.locations.site(session.id, "client", session.peer.host)
         elif isinstance(message, DepotOpened):
@@ -234,7 +241,11 @@ class Transfers:
     # -- pieces ----------------------------------------------------------------------------
 
     def _read(self, reader: Site, question: ReadPiece) -> None:
-        """Answer a question or forward it. If there is no source, a new order will follow."""
+        """Send `reader` a piece of a large value, or forward its request to the source.
+
+        If the transfer has no source now, the request is ignored, because a new order will
+        follow.
+        """
         value = self.locations.values.get(question.key)
         transfer = None if value is None else value.arriving.get(reader.id)
         if value is None or transfer is None or transfer.source is None:
@@ -285,7 +296,10 @@ class Transfers:
     # -- what the core decides -------------------------------------------------------------
 
     def perform(self) -> list[str]:  # noqa: C901 - one arm for each action
-        """Take out the actions of the core and perform them; return the keys that changed."""
+        """Carry out the transfers and deletions that `Locations` has planned.
+
+        Return the keys of the values whose copies have changed.
+        """
         changed: list[str] = []
         dropped: dict[Site, list[str]] = {}
         while actions := self.locations.actions:

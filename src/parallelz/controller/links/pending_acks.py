@@ -32,7 +32,10 @@ from parallelz.store.record import RecordItem
 
 @dataclass(slots=True, eq=False)
 class PendingAck:
-    """An envelope that is held until all reasons are gone, and perhaps some before it."""
+    """The delayed acknowledgement of an envelope, and perhaps of some before it.
+
+    It is sent when `reasons_count` reaches 0, and all earlier ones on the link are sent.
+    """
 
     link: Link
     number: int = 0  # of the last of these envelopes
@@ -51,7 +54,7 @@ class _Undelivered(NamedTuple):
 
 @dataclass(slots=True)
 class _Slice:
-    """Consecutive tasks for whose ends an envelope is held."""
+    """Consecutive tasks that must end before the envelope that brought them is acknowledged."""
 
     first: int
     end: int
@@ -63,7 +66,11 @@ _first_of = attrgetter("first")
 
 
 class PendingAcks:
-    """All envelopes that are held, in order, for each link."""
+    """The envelopes that the controller has received, but must not acknowledge yet.
+
+    To *hold* an envelope is to delay its acknowledgement. Its sender keeps it meanwhile, and
+    would send it again to a restarted controller.
+    """
 
     def __init__(self) -> None:
         self._links: dict[Link, deque[PendingAck]] = {}
@@ -78,7 +85,7 @@ class PendingAcks:
 
     @property
     def count(self) -> int:
-        """How many envelopes are held; some that wait for the same count as one."""
+        """How many acknowledgements are delayed; those that wait for the same count as one."""
         return sum(map(len, self._links.values()))
 
     @property
@@ -97,7 +104,7 @@ class PendingAcks:
         return bool(self._undelivered)
 
     def is_holding(self, link: Link) -> bool:
-        """Whether any envelope of this link is held."""
+        """Return whether the acknowledgement of any envelope on this link is being delayed."""
         return link in self._links
 
     def awaits_delivery_to(self, client: Link) -> bool:
@@ -116,9 +123,10 @@ class PendingAcks:
     # -- reasons ---------------------------------------------------------------------------
 
     def until_ended(self, link: Link, task_ids: Sequence[TaskId]) -> None:
-        """Hold the envelope that is being handled until these tasks have ended.
+        """Do not acknowledge the current envelope on `link` until these tasks have ended.
 
-        `TaskIds` must be those of a slice of which no task has ended yet.
+        If `task_ids` is a `TaskIds`, its tasks must be consecutive, and none may have ended
+        yet.
         """
         hold = self._current(link)
         if isinstance(task_ids, TaskIds):
@@ -134,23 +142,30 @@ class PendingAcks:
     def until_delivered(
         self, engine: Link, client: Link, record: RecordItem | None, task_ids: Sequence[TaskId]
     ) -> None:
-        """Hold an engine's envelope until the client has the message that was just added.
+        """Do not acknowledge an engine's current envelope until the client has the results.
 
-        Then, or when the client is gone, the record of the end of these tasks must be written.
+        These must be in the message that was last queued for `client`. When it has them, or is
+        gone, `delivered` returns `record`, which must then be written to the history.
         """
         hold = self.hold_for_write(engine)
         waiting = self._undelivered.setdefault(client, deque())
         waiting.append(_Undelivered(client.sender.put_count, record, hold, task_ids))
 
     def hold_for_write(self, link: Link) -> PendingAck:
-        """Hold the envelope that is being handled until `until_written` is called."""
+        """Delay the acknowledgement of the current envelope on `link`, and return a handle.
+
+        Pass the handle to `until_written` or `release_one` to end the delay.
+        """
         hold = self._current(link)
         hold.reasons_count += 1
         return hold
 
     @contextlib.contextmanager
     def handling_again(self, link: Link, hold: PendingAck) -> Iterator[None]:
-        """Add the reasons that a block gives for a link to an envelope that is still held."""
+        """Treat the unacknowledged envelope `hold` as the current one of `link` in a block.
+
+        So further delays that the block asks for apply to that earlier envelope.
+        """
         others, self._next = self._next, {link.session: hold}
         try:
             yield
@@ -161,7 +176,7 @@ class PendingAcks:
         return self._next.setdefault(link.session, PendingAck(link))
 
     def until_recorded(self, link: Link, number: int, target: int | None) -> None:
-        """Finish handling an envelope: acknowledge it, or hold it.
+        """Acknowledge the envelope `number` after it has been handled, or delay that.
 
         Parameters
         ----------
@@ -193,7 +208,10 @@ class PendingAcks:
     # -- what has happened -----------------------------------------------------------------
 
     def recorded(self, count: float) -> None:
-        """Release envelopes after the recorder has acknowledged `count`; infinity: all."""
+        """Note that the recorder has stored its first `count` envelopes; infinity means all.
+
+        The acknowledgements and callbacks that waited for this go ahead.
+        """
         while self._calls and self._calls[0][0] <= count:
             self._calls.popleft()[1]()
 
@@ -215,7 +233,10 @@ class PendingAcks:
                 self.until_written(hold, target)
 
     def _end_in_slices(self, client: SessionId, first: int, end: int) -> list[PendingAck]:
-        """Count the ends of consecutive tasks; return the holds of slices that are complete."""
+        """Note that a client's tasks in `range(first, end)` have ended.
+
+        Return the delayed acknowledgements whose tasks have now all ended.
+        """
         slices, holds = self._slices.get(client, []), []
         place = bisect_left(slices, end, key=_first_of) - 1
         while place >= 0 and (found := slices[place]).end > first:
@@ -262,7 +283,7 @@ class PendingAcks:
         self._calls.append((target, partial(self.release_one, hold)))
 
     def release_one(self, hold: PendingAck) -> None:
-        """Remove one reason to hold an envelope."""
+        """Remove one reason to delay an acknowledgement; with the last one, it goes ahead."""
         hold.reasons_count -= 1
         if not hold.reasons_count:
             self._advance(hold.link)
@@ -288,7 +309,10 @@ class PendingAcks:
 
 
 def _spans(task_ids: Sequence[TaskId]) -> list[tuple[SessionId, int, int]]:
-    """Return the client, the first number and the end of each run of consecutive tasks."""
+    """Group task ids into ranges: the client, the first number and the one after the last.
+
+    Only a `TaskIds` is merged; other ids each give a range of one.
+    """
     if not isinstance(task_ids, TaskIds):
         return [(client, n, n + 1) for client, n in filter(None, map(parse_task_id, task_ids))]
     client, numbers = task_ids.session_id, task_ids.numbers

@@ -60,7 +60,7 @@ class Definition(NamedTuple):
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the history keeps it, so that its tasks can run without their client."""
+        """Whether the history keeps this function, so that its tasks need not their client."""
         return not self.parts and keeps(self.nbytes)
 
 
@@ -142,7 +142,7 @@ class Session:
 
     @property
     def may_report(self) -> bool:
-        """Whether this peer has had no opportunity yet to report its tasks and results."""
+        """Whether this peer may still report tasks and results from an earlier controller."""
         if self.role == "engine":
             return not (self.has_joined or self.is_introduced)
         return self.role == "client" and not self.bulk.receiver.start
@@ -167,7 +167,7 @@ class Session:
 
     @property
     def site(self) -> str:
-        """The site whose values this engine reads in place; "": none."""
+        """The id of the depot or controller whose values this engine reads in place, or ""."""
         return self.depot or (CONTROLLER if self.bulk.sender.shares_memory else "")
 
     def __repr__(self) -> str:
@@ -265,7 +265,7 @@ class Sessions:
         return session
 
     def _name_engine(self, session: Session, hello: Hello) -> None:
-        """Give an engine its earlier id, or that of its rank, or else the next free one."""
+        """Give an engine an id: its earlier one, that of its MPI rank, or the next free one."""
         peer = hello.peer
         rank_0_id = self._rank_0_ids.get(peer.mpi_program, self._next_engine_id)
         wanted = hello.engine_id, rank_0_id + peer.mpi_rank, self._next_engine_id

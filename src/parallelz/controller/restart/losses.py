@@ -30,7 +30,7 @@ class _Loss:
 
 
 class Losses:
-    """The lost engines that the history still lists as present, and their reports."""
+    """Delays recording the loss of an engine until the fate of all its tasks is stored."""
 
     def __init__(self, recovery: Recovery, recording: Recording, sessions: Sessions) -> None:
         self._recovery = recovery
@@ -43,14 +43,14 @@ class Losses:
         return len(self._losses)
 
     def add(self, engine: Session, death: EngineDied) -> None:
-        """Note a loss that the core has handled."""
+        """Note a lost engine, to be recorded later; the scheduler has handled its loss."""
         loss = self._loss_of(death)
         loss.engine = engine
         loss.clients |= self._recovery.clients_claimed_by(engine.id)
         loss.is_in_doubt |= not engine.has_joined and death.started_count < 0
 
     def add_report(self, supervisor: Link, death: EngineDied) -> None:
-        """Hold the envelope with a report that the core has handled."""
+        """Delay acknowledging a supervisor's report of a dead engine until it is recorded."""
         loss = self._loss_of(death)
         loss.is_in_doubt &= death.started_count < 0
         loss.clients |= {session_of(t) for t in death.started if self._recovery.is_claimed(t)}
@@ -66,11 +66,14 @@ class Losses:
             loss.clients.discard(client)
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` is due, or None."""
+        """Return when to check whether a loss can be recorded; None if there is no loss."""
         return self._check_s if self._losses else None
 
     def check_timers(self, now_s: float, *, awaits_clients: bool) -> None:
-        """Record the losses whose tasks have all been decided."""
+        """Record the lost engines for whose tasks nothing remains to be decided.
+
+        `awaits_clients` means that clients may still send tasks from before a restart again.
+        """
         if not self._losses or now_s < self._check_s:
             return
         self._check_s = now_s + CHECK_PERIOD_S

@@ -99,7 +99,7 @@ class _Resume:
         self._to_ask: Iterator[TaskId] = iter(())
 
     def begin(self) -> None:
-        """Record that everything that the client sent again is in the backlog."""
+        """Start the lookup, now that all messages that the client repeats have arrived."""
         self.has_begun = True
         awaited = NumberRanges(self.awaited)
         sent_again = {
@@ -125,7 +125,7 @@ class _Resume:
 
 
 class Rejoining:
-    """Reconciles returning peers with the core.
+    """Takes back engines and clients after a restart, and matches their tasks and results.
 
     Parameters
     ----------
@@ -231,9 +231,10 @@ class Rejoining:
         return known is None or not known.recall_count
 
     def _keeps_back(self, stray: _Stray) -> bool:
-        """Keep a failure that would be retried while another engine may have the task.
+        """Delay a task's failure if it would be retried while another engine may have the task.
 
-        It is kept until all engines that were there before the restart have reported.
+        It is delayed until all engines from before the restart have reported. Return whether it
+        was delayed.
         """
         message = stray.message
         task = self._scheduler.tasks.find(message.task_id)
@@ -269,7 +270,7 @@ class Rejoining:
         self._losses.add_report(link, death)
 
     def _drop_strays(self, client: SessionId) -> None:
-        """Drop the strays of a client that sends no more tasks from before the restart."""
+        """Drop the results whose tasks a client has not sent again, and now never will."""
         for task_id in self._strays.pop(client, ()):
             self._recording.pending_acks.not_expected(task_id)
         self._losses.client_has_returned(client)
@@ -279,7 +280,7 @@ class Rejoining:
         return task_id in board.tasks or board.has_ended(task_id)
 
     def submitted(self, client: SessionId, message: SubmitMessage, now_s: float) -> None:
-        """Match strays with tasks that have just arrived."""
+        """Handle the results that had arrived before these tasks were submitted again."""
         strays = self._strays.get(client)
         if not strays:
             return
@@ -289,7 +290,7 @@ class Rejoining:
             self._match(client, task_id, now_s)
 
     def _match(self, client: SessionId, task_id: TaskId, now_s: float) -> None:
-        """Handle the strays of a task that is known now."""
+        """Handle the results that had arrived before their task, which is now known."""
         for stray in self._strays.get(client, {}).pop(task_id, ()):
             if not self._keeps_back(stray):
                 self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
@@ -303,9 +304,10 @@ class Rejoining:
             self._awaited_for.add((task.client, task.engine_id))
 
     def keeps_behind(self, task: RestoredTask, definition: Definition | None) -> bool:
-        """Keep a direct task if an earlier one of its client for this engine is missing.
+        """Delay restoring a direct task while an earlier one for the same engine is missing.
 
-        The client sends it again, too, because it was not acknowledged before the earlier one.
+        Return whether it is delayed. This keeps their order: the client sends both again,
+        because neither was acknowledged.
         """
         if task.engine_id is None or (task.client, task.engine_id) not in self._awaited_for:
             return False
@@ -358,7 +360,10 @@ class Rejoining:
         self._resumes[session.id] = _Resume(session, message)
 
     def received(self, link: Link, number: int, now_s: float) -> None:
-        """Record that an envelope of a returning peer is in its backlog."""
+        """Note that the envelope `number` of a reconnecting peer has arrived, unhandled.
+
+        If it is the last one that a client repeats, the lookup of that client's tasks begins.
+        """
         resume = self._resumes.get(link.session.id)
         if resume is None or resume.has_begun or link is not link.session.bulk:
             return
@@ -432,15 +437,15 @@ class Rejoining:
     # -- time ------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """From now on, keep what peers from before the restart report."""
+        """Begin to keep results that arrive for unknown tasks, because this is a restart."""
         self._until_s = math.inf
 
     def expect(self, now_s: float) -> None:
-        """Start the time in which these peers may return, because now they can."""
+        """Start the grace period in which peers from before the restart may reconnect."""
         self._until_s = now_s + self._membership.limits.client_grace_s
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` is due, or None."""
+        """Return when a query must be repeated or a wait for peers ends; None if neither."""
         if not (self._resumes or self._kept_back or self._losses):
             return self._until_s
         deadlines = [resume.ask_again_s for resume in self._resumes.values()]
@@ -488,7 +493,10 @@ class Rejoining:
 
 
 def _without_arguments(task: RestoredTask) -> RestoredTask:
-    """Return a task that has started, and must not start again."""
+    """Return a copy of a started task without arguments, dependencies and retries.
+
+    It can receive the result of its running attempt, but must never start again.
+    """
     options = task.options
     if options is not None:
         options = msgspec.structs.replace(

@@ -68,7 +68,7 @@ class Restoring:
         self._wait_until_s: float | None = None
 
     def begin(self, now_s: float) -> None:
-        """Start to ask. Call this once, before the first turn."""
+        """Start to read the unfinished tasks from the history; call this before the loop."""
         self.is_over = False
         self._membership.is_closed = self._membership.holds_newcomers = True
         self._rejoining.begin()
@@ -145,7 +145,7 @@ class Restoring:
         self._membership.open(now_s)
 
     def next_deadline_s(self) -> float | None:
-        """Return when `check_timers` has something to do."""
+        """Return when to ask the history again, or to stop waiting for peers; None if never."""
         if self.is_over:
             return self._wait_until_s
         return min(self._ask_again_s, self._give_up_s)
