@@ -45,7 +45,7 @@ class LastTasks(msgspec.Struct):
             self._notify()
 
     async def wait_async(self) -> None:
-        """Do the same in an event loop. Cancelling this ends the wait."""
+        """Wait for the unfinished tasks without blocking the loop. This can be cancelled."""
         import asyncio  # slow; a caller that awaits has imported it already
 
         while not await asyncio.to_thread(self._have_ended):

@@ -158,7 +158,7 @@ def _payloads_of(
 
 
 def _pages(records: dict[TaskId, Record]) -> Iterator[list[TaskId]]:
-    """Yield ids in groups whose arguments fit into one answer."""
+    """Yield task ids in groups whose pickled arguments fit into one reply of the history."""
     page: list[TaskId] = []
     nbytes = 0
     for task_id, record in records.items():

@@ -45,7 +45,7 @@ def client_text(connection: Connection) -> str:
 
 
 def client_html(connection: Connection, dashboard_html: str = "") -> str:
-    """Return the same as a heading, a table of the engines, and the way to the dashboard."""
+    """Return a client's HTML: a summary, a table of engines, and a link to any dashboard."""
     if connection.is_closed:
         return html_table("Client", client_text(connection))
     rows = _engine_rows(connection.ledger, list(connection.ledger.engines))

@@ -110,7 +110,7 @@ class Story(list[StoryText]):
 
 
 def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
-    """Return the story of tasks; see `Client.story`."""
+    """Return the timeline of what has happened to a task, or a list for several tasks."""
     task_ids = ids_of(connection, jobs)
     lines = ask_state(connection, list[list[StoryLine]], "story", task_ids)
     untold = [task_ids[place] for place, steps in enumerate(lines) if not steps]
@@ -125,7 +125,7 @@ def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
 
 
 def _has_ended_there(steps: list[StoryLine]) -> bool:
-    """Return whether a story ends with the end of the task on an engine."""
+    """Return whether the steps of a task's timeline show that it has ended on an engine."""
     return len(steps) > 1 and (steps[-1].start, steps[-1].finish) == ("placed", "ended")
 
 
@@ -142,7 +142,10 @@ def _durations(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, f
 
 
 def _with_start(steps: list[StoryLine], ran_s: float | None) -> list[StoryLine]:
-    """Insert the start of a task before its end."""
+    """Return a finished task's timeline with a step for its start, `ran_s` before its end.
+
+    If `ran_s` is None, return the steps unchanged.
+    """
     if ran_s is None:
         return steps
     *earlier, sent, end = steps
@@ -151,7 +154,10 @@ def _with_start(steps: list[StoryLine], ran_s: float | None) -> list[StoryLine]:
 
 
 def _outlines(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, list[StoryLine]]:
-    """Return stories of tasks whose steps the controller does not remember."""
+    """Return rough timelines for tasks whose steps the controller does not remember.
+
+    They come from the history, and from what this client knows.
+    """
     submitted_s = _submission_times(connection, task_ids)
     others = [task_id for task_id in task_ids if task_id not in submitted_s]
     records, _ = _recorded(connection, others)
@@ -184,7 +190,7 @@ def _submission_times(
 
 
 def why(connection: Connection, jobs: Jobs) -> str | list[str]:
-    """Explain the state of tasks; see `Client.why`."""
+    """Return a sentence for each task that says what it waits for, or how it has ended."""
     task_ids = ids_of(connection, jobs)
     if isinstance(jobs, CachedResult) and jobs.cached_count and not task_ids:
         return "it was found in the cache, so no task ran"
@@ -200,7 +206,10 @@ def why(connection: Connection, jobs: Jobs) -> str | list[str]:
 
 
 def _with_first_error(connection: Connection, task_id: TaskId, sentence: str) -> str:
-    """Add the first error of a retried task, which the controller forgets after a while."""
+    """Append a retried task's first error to the sentence that explains its state.
+
+    The controller's own sentence names that error only for a while.
+    """
     place = None if FIRST_ATTEMPT in sentence else connection.ledger.find(task_id)
     answer = place[0].answers[place[1]] if place else None
     first = first_error_in(answer.error.traceback) if answer and answer.error else ""
@@ -256,7 +265,7 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
 def _recorded(
     connection: Connection, task_ids: list[TaskId]
 ) -> tuple[dict[TaskId, Record], str]:
-    """Return records of tasks, and a message for missing ones."""
+    """Return the history's records of tasks by id, and a text that explains missing ones."""
     try:
         records = known_records(connection, task_ids, RECORD_KEYS)
     except RemoteError as error:
@@ -293,7 +302,7 @@ def _how_it_ended(record: Record) -> str:
 
 
 def _outline(record: Record) -> list[StoryLine]:
-    """Return the story of a task from its record."""
+    """Return a task's timeline of submission, start and end, from its history record."""
     now_s, engine_id = time.time(), record["engine_id"]
     retries = f"after {record['retries']} retries" if record["retries"] else ""
     steps = [
@@ -318,7 +327,7 @@ def _ago(seconds: float) -> str:
 
 
 def dump(connection: Connection, path: str | os.PathLike[str] | None) -> dict[str, object]:
-    """Return all that the controller knows; see `Client.dump`."""
+    """Return the controller's state for debugging; also write it as JSON to any `path`."""
     known = ask_state(connection, dict[str, object], "dump")
     if path is not None:
         Path(path).write_text(json.dumps(known, indent=1, default=str) + "\n", "utf-8")

@@ -28,7 +28,7 @@ class HasTasks(Protocol):
 
     @property
     def msg_ids(self) -> Sequence[str]:
-        """The ids of its tasks."""
+        """The ids of the tasks behind this result or future."""
 
 
 Named = str | HasTasks
@@ -84,9 +84,10 @@ def ids_of(
 
 
 def ids_to_end(connection: Connection, jobs: Jobs) -> list[TaskId]:
-    """Return the ids of tasks, for an order that ignores unknown tasks.
+    """Return the ids of tasks to abort, cancel or purge, and check only their form.
 
-    These may have ended long ago, or be on their way to the controller.
+    Unknown tasks are no error, because they may have ended long ago, or still be on their way
+    to the controller.
 
     Raises
     ------
@@ -189,7 +190,7 @@ def _wait_for_others(
 def wait_with_bar(
     connection: Connection, jobs: Awaited, interval_s: float, timeout: float | None
 ) -> None:
-    """The same as `wait`, with a progress bar; see `Client.wait_interactive`."""
+    """Wait until tasks have ended or the time is up, and show a progress bar meanwhile."""
     until_s = deadline_of(limit_of(timeout))
     ledger = connection.ledger
     if jobs is None:

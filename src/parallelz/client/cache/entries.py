@@ -315,7 +315,7 @@ class _ReportCheck:
         self.here = here
 
     def questions_on(self, report: Report, stamps: Stamps) -> Iterator[Question]:
-        """Yield what `checked` will probably ask."""
+        """Yield the questions about files that `checked` will probably ask, for prefetching."""
         for use, state in report.uses.items():
             if not self._is_trusted(use, report):
                 yield "has", use, state
@@ -508,7 +508,7 @@ def _questions_on_uses(here: Files, cwd: str, uses: Uses) -> Iterator[Question]:
 
 
 class FormerEntries:
-    """The results that releases before 0.2.0 have stored, without notes."""
+    """Reads the cached results of releases before 0.2.0, which do not list the files used."""
 
     def __init__(self, shelf: Shelf, keys: CallKeys, entries: Entries) -> None:
         self.keys = keys

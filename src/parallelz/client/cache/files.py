@@ -68,7 +68,7 @@ class Files:
             self._known.update(zip(new, self._answer(new), strict=True))
 
     def stamp(self, use: Use) -> bytes:
-        """Return a stamp that every later change alters."""
+        """Return a quick fingerprint of a file or other input, which any change alters."""
         return cast("bytes", self.ask("stamp", use))
 
     def state(self, use: Use) -> State:

@@ -558,7 +558,7 @@ class UnreadOutput:
             self._left_out_count -= 1
 
     def show(self) -> None:
-        """Write everything to `sys.stdout` and `sys.stderr`, and forget it."""
+        """Print the kept output of all tasks to stdout and stderr, and forget it."""
         kept, self._kept = self._kept, {}
         count, self._left_out_count = self._left_out_count, 0
         echo = OutputEcho(has_headings=True)

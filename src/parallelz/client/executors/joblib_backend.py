@@ -175,7 +175,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         func: Callable[[], object],
         callback: Callable[[Future[Any]], object] | None = None,
     ) -> Future[Any]:
-        """Start a batch; see joblib."""
+        """Submit a batch of joblib as one task; at its end, call `callback` with its future."""
         assert self._executor is not None  # with the configuration of joblib
         # Send it as arguments, because engines would keep a function with all its data. Use its
         # parts, so that data that batches share is sent once.

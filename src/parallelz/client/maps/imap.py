@@ -463,10 +463,11 @@ class LazyMapIterator(ResultIterator):
             self._wait(self._has_next)
 
     def _take_next(self, *, is_argument: bool) -> None:
-        """Wait for the next result and unpack its items, or raise its error.
+        """Wait for the next task's result, and store its items or raise its error.
 
-        If Ctrl-C interrupts the unpickling, the result stays for the next call. As an argument,
-        a result stays on its host, and an error fails only the task that gets it.
+        If Ctrl-C interrupts the unpickling, the result stays for the next call. `is_argument`
+        says that the items are the input of another map. Then a result may stay on its engine's
+        host, and an error fails only the task that gets it.
         """
         self._wait_for_next()
         number = self._next_number()

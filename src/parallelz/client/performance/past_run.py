@@ -107,7 +107,7 @@ class PastTask(msgspec.Struct, gc=False):  # there may be millions
 
 
 class PastRun(NamedTuple):
-    """Tasks in the order of their starts, and what they have in common."""
+    """The past tasks that a report or trace shows, with their engines, failures and times."""
 
     tasks: list[PastTask]
     counts: Counter[str]  # by state, including tasks that never started

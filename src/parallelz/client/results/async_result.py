@@ -1128,7 +1128,7 @@ class AsyncResult(Future[R]):
 
     @property
     def _is_failure_expected(self) -> bool:
-        """Whether the caller has said what a failure shall do."""
+        """Whether the caller has chosen how to handle failures, as by `return_exceptions`."""
         return False
 
     def _regrouped(self, places: list[TaskRef], *, is_single: bool) -> AsyncResult:

@@ -106,7 +106,7 @@ def _open_first(
 
 
 def debug_any(connection: Connection, is_wanted: Callable[[Debugged], bool]) -> bool:
-    """Let the user debug a wanted task that has stopped; return whether there was one."""
+    """Open the debugger of a stopped task that `is_wanted` accepts; False if there is none."""
     debugged = _open_first(connection, is_wanted)
     if debugged is not None:
         with contextlib.suppress(KeyboardInterrupt):  # a way to leave

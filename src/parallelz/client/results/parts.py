@@ -113,7 +113,7 @@ def _concatenate(arrays: Sequence[Item], order: Item = ...) -> Item:
 
 
 class Kind(NamedTuple):
-    """How objects of one kind are put together."""
+    """How to concatenate objects of one type, such as data frames, and reorder their rows."""
 
     join: Callable[[Sequence[Item]], Item]
     pick: Callable[[Item, list[int]], Item]  # the items at these positions, in this order

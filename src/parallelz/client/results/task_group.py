@@ -63,7 +63,7 @@ def deadline_of(timeout_s: float | None) -> float | None:
 
 
 def time_left(until_s: float | None) -> float | None:
-    """Return the time-out that ends at a deadline."""
+    """Return the seconds until a monotonic deadline, at least 0; None without a deadline."""
     return None if until_s is None else max(until_s - time.monotonic(), 0.0)
 
 
@@ -102,7 +102,7 @@ def has_failed(place: TaskRef) -> bool:
 
 
 def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> bool:
-    """Return whether the controller has confirmed tasks. If not, ask it to."""
+    """Return whether the controller has confirmed that it has these tasks; if not, ask it."""
     return all(
         connection.receipts.covers(submission.first_number + submission.count)
         for submission in submissions
@@ -128,7 +128,7 @@ def pending_ids(places: Iterable[TaskRef]) -> list[TaskId]:
 
 
 def pending_spans(places: Iterable[TaskRef]) -> list[TaskSpan]:
-    """Return the tasks that have not ended, for an order to the controller."""
+    """Return the unfinished tasks as ranges of ids, for a message to the controller."""
     if isinstance(places, _Places):  # without an id for each task of a long map
         session_id, numbers = places.submission.session_id, places.submission.pending_numbers()
         return [(session_id, first, last + 1) for first, last in ranges(numbers)]

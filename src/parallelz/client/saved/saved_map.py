@@ -40,7 +40,7 @@ class SavedMap:
         self._calls.add(records, f"Saving the calls of {self.about.name!r}")
 
     def find_calls(self, keys: Iterable[bytes]) -> dict[bytes, Stored]:
-        """Return records of `add_calls` by key, without missing and damaged ones."""
+        """Return what `add_calls` has stored under these keys, unless missing or damaged."""
         known = {key: self._index[key] for key in keys if key in self._index}
         found = zip(known, self._read([*known.values()]), strict=True)
         return {key: record for key, record in found if record is not None}

@@ -45,7 +45,10 @@ class DaskCluster:
         *,
         nanny: bool,
     ) -> DaskClient:
-        """Start dask, unless it is running; see `Client.become_dask`."""
+        """Start dask beside the engines unless it is running, and return a dask client.
+
+        `Client.become_dask` describes the parameters.
+        """
         found = self._connected()
         if found is not None:
             return found
@@ -74,9 +77,9 @@ class DaskCluster:
             raise
 
     def _connected(self) -> DaskClient:
-        """Return a client of dask: the last one, unless the user has closed it.
+        """Return a `distributed.Client`: the previous one, unless the user has closed it.
 
-        It is None if dask is not running. The user's client can shut it down, too.
+        Return None if dask is not running, for example because the user has shut it down.
         """
         give_up_s = time.monotonic() + CONNECT_TIMEOUT_S
         while self._sidecars is not None and self._sidecars.are_alive:
@@ -121,7 +124,7 @@ def _close(client: DaskClient) -> None:
 
 
 def _security(scheduler_args: Mapping[str, object]) -> object:
-    """Return new keys, unless the user has chosen others or none."""
+    """Return new temporary TLS keys for dask, unless `scheduler_args` configure security."""
     try:
         from distributed import Security
     except ImportError as error:

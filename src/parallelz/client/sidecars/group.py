@@ -37,7 +37,9 @@ _open: set[Sidecars] = set()
 
 
 class Sidecars:
-    """Sidecars that exit together: on request, or with this process.
+    """The processes of dask or Ray that a client has started beside its engines.
+
+    These sidecars exit together: on request, or with this process.
 
     Parameters
     ----------
@@ -63,9 +65,10 @@ class Sidecars:
         disowned_by_forks(self)
 
     def lead(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> str:
-        """Start the first sidecar, which the others need; return its address.
+        """Start the first process of dask or Ray, which the others join; return its address.
 
-        It runs beside an engine that is free now, or waits for one.
+        It runs `module` with `options`, beside one of the `chosen` engines. If all of those are
+        busy, this waits for one.
         """
         if not self.free(chosen):
             warn_user(
@@ -90,9 +93,10 @@ class Sidecars:
         return answer.address
 
     def start(self, module: str, wanted: Sequence[tuple[object, Sequence[EngineInfo]]]) -> None:
-        """Start more sidecars: for each its options, and the engines beside which it may run.
+        """Start further processes of dask or Ray, such as workers, beside the engines.
 
-        This does not wait for engines that are busy. Their sidecars start later.
+        `wanted` has a pair for each process: its options, and the engines beside which it may
+        run. This does not wait for all busy engines; their processes start later.
         """
         if not wanted:
             return
@@ -109,7 +113,10 @@ class Sidecars:
             )
 
     def start_here(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> None:
-        """Start a sidecar on this host, which has no engine but must be reached from theirs."""
+        """Start a process of dask or Ray on the client's host, which has no engine.
+
+        Raise ClusterError if the `chosen` engines cannot connect to this host.
+        """
         assert self._link is not None
         ip = self._link.getsockname()[0]
         with socket.create_server((ip, 0)) as probe:
@@ -138,10 +145,10 @@ class Sidecars:
         return [each for each in chosen if each.engine_id not in busy]
 
     def reachable(self, chosen: Sequence[EngineInfo]) -> Sequence[EngineInfo]:
-        """Return the engines beside which the first sidecar should run.
+        """Return the engines beside which the first process of dask or Ray should run.
 
-        That are those on other hosts than the controller's, if there are any: their connections
-        show at which address others reach them.
+        Prefer those on other hosts than the controller's, because their connections show at
+        which address other hosts can reach them.
         """
         here = self._connection.info.host_id
         return [each for each in chosen if each.peer.host_id != here] or chosen
@@ -155,9 +162,10 @@ class Sidecars:
     def _call(
         self, name: str, args: tuple[object, ...], chosen: Sequence[EngineInfo]
     ) -> AsyncResult:
-        """Call a function of `parallelz.sidecars.start` on one of these engines.
+        """Call the function `name` of `parallelz.sidecars.start` on one of these engines.
 
-        The arguments have secrets, and other people may read the history.
+        The task is marked as private, because its arguments contain secrets, and other people
+        may read the history.
         """
         submission = self._connection.submit_task(
             named_definition("parallelz.sidecars.start", name),
@@ -171,7 +179,11 @@ class Sidecars:
         return AsyncResult(self._connection, submission, is_single=True)
 
     def _towards(self) -> str:
-        """Return an address of this host for those on the controller's; "": all is on one."""
+        """Return this host's address on the route to the controller.
+
+        Processes of dask or Ray on the controller's host use it to find out how others reach
+        them. Return "" if the client and all engines are on one host.
+        """
         engines_now = self._connection.ledger.engines.values()
         if {host_id(), *(each.peer.host_id for each in engines_now)} == {host_id()}:
             return ""
@@ -181,7 +193,7 @@ class Sidecars:
         return LOOPBACK
 
     def _answers(self, results: Sequence[AsyncResult]) -> list[Answer]:
-        """Wait for sidecars; if one has not started, raise an error with advice."""
+        """Wait until processes of dask or Ray have started; raise ClusterError if one fails."""
         answers: list[Answer] = [result.get_or_cancel() for result in results]
         if unfit := [answer for answer in answers if answer.versions]:
             raise ClusterError(self._advice(unfit))
@@ -209,11 +221,11 @@ class Sidecars:
 
     @property
     def are_alive(self) -> bool:
-        """Whether the head is still there."""
+        """Whether the first process of dask or Ray, which the others need, is still running."""
         return self._watcher.is_alive()
 
     def _watch(self) -> None:
-        """Wait until the head is gone, for whatever reason, and then disconnect."""
+        """Wait until the first process of dask or Ray has exited, and then disconnect."""
         assert self._link is not None
         with contextlib.suppress(OSError):
             self._link.recv(1)
@@ -224,7 +236,7 @@ class Sidecars:
             self.at_end.pop()()
 
     def close(self) -> None:
-        """End all sidecars, and wait for that. Calling this again does nothing."""
+        """Stop all these processes of dask or Ray, and wait. A second call does nothing."""
         for result in self._late:
             with contextlib.suppress(ParallelzError, RuntimeError):  # it has ended
                 result.abort()
@@ -236,7 +248,7 @@ class Sidecars:
         self._disconnect()
 
     def disown(self) -> None:
-        """Leave the sidecars to the process that this one was forked from."""
+        """In a fork, forget the processes of dask or Ray, which belong to the parent."""
         self.at_end.clear()
         self._late.clear()
         self._disconnect()

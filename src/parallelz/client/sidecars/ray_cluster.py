@@ -38,7 +38,7 @@ class RayCluster:
         self._context: RayContext = None
 
     def start(self, targets: Targets, init_args: Mapping[str, object]) -> RayContext:
-        """Start Ray, unless it is running; see `Client.become_ray`."""
+        """Start Ray beside the engines unless it is running; return what ``ray.init`` does."""
         if self._sidecars is not None and self._sidecars.are_alive:
             return self._context
         self._connection.check_open()
@@ -94,9 +94,9 @@ class RayCluster:
 
 
 def _use_own_token() -> Callable[[], None]:
-    """Use a new Ray secret in this process; return a function that disconnects from Ray.
+    """Set a new Ray token in this process; return a function that disconnects from Ray.
 
-    One that the user has set is for other clusters of Ray, and returns at the end.
+    A token that the user has set is meant for other Ray clusters, so that function restores it.
     """
     users = os.environ.get(TOKEN)
     os.environ[TOKEN] = secrets.token_hex(32)

@@ -49,7 +49,7 @@ _printing = threading.RLock()
 
 @cache
 def _timeout_class() -> type[Exception]:
-    """Return an error class that both kinds of ``except TimeoutError`` catch."""
+    """Return an error class that is both `TimeoutError` and `multiprocessing.TimeoutError`."""
     import multiprocessing  # slow, and every client imports this module
 
     bases = (multiprocessing.TimeoutError, TimeoutError)
@@ -57,10 +57,14 @@ def _timeout_class() -> type[Exception]:
 
 
 class Jobs:
-    """The unfinished jobs of a pool, and a thread that releases its engines after the last one.
+    """Tracks a pool's unfinished calls, and releases its engines after the last one.
 
-    It does not refer to the pool, so that a pool without jobs can be garbage-collected. No
-    method but `join` waits or takes a lock, so callbacks and finalizers may call them.
+    Each call, such as one `apply_async` or `imap`, is a job. A separate thread releases the
+    engines when the pool is closed and all jobs have finished.
+
+    This object does not refer to the pool, so that a pool without jobs can be
+    garbage-collected. No method but `join` waits or takes a lock, so callbacks and finalizers
+    may call them.
 
     Parameters
     ----------
@@ -80,7 +84,7 @@ class Jobs:
         self._thread.start()
 
     def add(self, job: Job, pool: object) -> None:
-        """Add a job whose tasks were submitted."""
+        """Track a pool's call whose tasks were submitted; keep `pool` alive until it ends."""
         self.pending[job] = pool
         if self.is_terminated:  # by another thread, just now
             job.abandon(TERMINATED)
@@ -102,7 +106,10 @@ class Jobs:
         self.close()
 
     def join(self) -> None:
-        """Wait until the engines are released. A callback cannot, because that waits for it."""
+        """Wait until the pool's engines are released.
+
+        Inside a result's callback, return at once, because the release waits for that callback.
+        """
         if not self.connection.callbacks.is_current:
             waits.join(self._thread)
 
@@ -221,7 +228,7 @@ class PoolResult(Generic[T]):
 
     @property
     def _number_left(self) -> int:
-        """The number of unfinished chunks, which progress bars read from the original."""
+        """The number of unfinished chunks; progress bars for `multiprocessing.Pool` read it."""
         return sum(tasks.submission.pending_count for tasks in self._tasks)
 
     def ready(self) -> bool:

@@ -380,12 +380,16 @@ class ViewPool:
 
 
 def call_unpacked(function: Callable[..., T], arguments: Iterable[object]) -> T:
-    """Make one call of a `starmap` whose items cannot be turned into columns."""
+    """Return ``function(*arguments)``, for a `starmap` that sends each tuple as a whole."""
     return function(*arguments)
 
 
 def _as_raised(error: Exception) -> Exception:
-    """Return the error of a user's ``__reduce__`` as itself, as `multiprocessing` does."""
+    """Return the original error if a user's ``__reduce__`` has made pickling fail.
+
+    `multiprocessing` raises that error, too, and not a wrapper. For pickle's own errors, return
+    `error` unchanged.
+    """
     cause: BaseException = error
     while isinstance(cause, SerializationError) and cause.__cause__ is not None:
         cause = cause.__cause__
@@ -394,7 +398,10 @@ def _as_raised(error: Exception) -> Exception:
 
 
 def _get_or_cancel(result: PoolResult[T]) -> T:
-    """Wait for the result of a blocking call. After Ctrl-C, nobody could get it any more."""
+    """Wait for the result of a pool's blocking call; after Ctrl-C, cancel its tasks.
+
+    Nobody could get their results any more.
+    """
     try:
         result.wait()
     except BaseException as error:

@@ -245,7 +245,7 @@ class LoadBalancedView(TypedView):
         jobs: Mapping[N, Callable[[], object]],
         task_ids: Sequence[TaskId],
     ) -> Iterator[TaskOptions]:
-        """Yield the options of each node."""
+        """Yield the task options for each node of a graph: its label and its dependencies."""
         id_of = dict(zip(order, task_ids, strict=True)).__getitem__
         flags = with_trace(options_with(self, self._streams)) or TaskOptions()
         prefix = f"{self.label}: " if self.label else ""
@@ -324,7 +324,11 @@ class LoadBalancedView(TypedView):
         return AsyncMapResult(self._connection, submission, **how)
 
     def _seeded(self, kind: int, sequences: Columns) -> tuple[int, Columns, TaskOptions | None]:
-        """Return the kind, the arguments and the options of a map's tasks, with the seed."""
+        """Return the kind of call, the sequences and the task options for a map.
+
+        If the view has a seed, it is added to all three, so that each item gets its own random
+        stream.
+        """
         if streams := self._streams:
             kind, sequences = kind | SEEDED, streams.columns(sequences)
         return kind, sequences, options_with(self, streams)

@@ -17,7 +17,7 @@ __tracebackhide__ = is_parallelz_error
 
 
 class ClientViews:
-    """One view for each choice of engines."""
+    """Caches the views that a client's methods use, one for each choice of engines."""
 
     def __init__(self) -> None:
         self._views: dict[object, DirectView | LoadBalancedView] = {}
@@ -42,7 +42,11 @@ class ClientViews:
 
 
 def with_conditions(view: View, conditions: Mapping[str, object]) -> View:
-    """Return a view with those of ``after``, ``follow`` and ``timeout`` that are not None."""
+    """Return a view whose options ``after``, ``follow`` and ``timeout`` are as given.
+
+    Entries of `conditions` that are None change nothing. Raise ValueError if any other is given
+    for a direct view.
+    """
     if not view.balanced and any(each is not None for each in conditions.values()):
         raise ValueError(
             "after, follow and timeout are for balanced calls only: give"

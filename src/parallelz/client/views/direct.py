@@ -141,7 +141,7 @@ class DirectView(View):
     def _map(
         self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
     ) -> AsyncMapResult:
-        """Give each engine one part."""
+        """Submit a map as one task per engine, each with a consecutive block of the items."""
         cols, engine_ids = columns(sequences), self._engine_ids()
         length = len(cols[0])
         parts = slices(length, min(len(engine_ids), length)) if length else []

@@ -143,10 +143,10 @@ def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
 
 
 def lasting_options(view: Any) -> TaskOptions | None:  # noqa: ANN401 - a `View`
-    """Prepare the declared options for tasks; None: all have their defaults.
+    """Return the options that are set on a view as `TaskOptions`; None if all are default.
 
-    All tasks get the same object, because then `wire.outgoing.outbox` can send several as one
-    message.
+    The view keeps this object and gives it to all its tasks, because tasks with the same object
+    can be sent in one message.
     """
     kind: type = type(view)
     values = vars(view)
@@ -198,7 +198,7 @@ def check_attribute(view: Any, name: str, value: object) -> None:  # noqa: ANN40
 
 
 def change_flags(view: object, flags: Mapping[str, object]) -> Mapping[str, object]:
-    """Set options; return what `_restore` needs."""
+    """Set options of a view, all or none; return its earlier attributes for `_restore`."""
     kind: type = type(view)
     now = vars(view)
     before = now.copy()
@@ -232,7 +232,7 @@ def _restore(view: object, before: Mapping[str, object]) -> None:
 
 
 class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
-    """Other options of a view for a ``with`` block, which may surround every single call."""
+    """Changes options of a view inside a ``with`` block, and restores them afterwards."""
 
     def __init__(self, view: object, flags: Mapping[str, object]) -> None:
         self._view, self._flags = view, flags
@@ -275,7 +275,7 @@ def refuse(method: str, keywords: Iterable[str]) -> None:
 
 
 def checked_flag(name: str, value: object) -> bool:
-    """Return True or False."""
+    """Check that the value of the option `name` is True or False, and return it."""
     if not isinstance(value, bool):
         raise TypeError(f"{name} must be True or False, not {brief_repr(value)}")
     return value
@@ -289,7 +289,7 @@ def _checked_integer(least: int, wanted: str, name: str, value: object) -> int:
 
 
 def checked_size_or_none(name: str, value: object) -> int | str | None:
-    """Return a number of bytes, a string such as "30GB", or None."""
+    """Check that an option is a number of bytes, a size such as "30GB" or None; return it."""
     wanted = "a number of bytes, a size such as '30GB', or None"
     if value is None:
         return None
@@ -327,7 +327,7 @@ checked_seconds_or_none = _or_none(
 
 
 def checked_labels(name: str, value: object) -> tuple[str, ...]:
-    """Return a tuple of labels; a str is one label."""
+    """Check the value of an option as labels, and return a tuple. A str is one label."""
     if isinstance(value, str):
         value = [value]
     labels = tuple(value) if isinstance(value, Iterable) else (None,)
@@ -338,7 +338,7 @@ def checked_labels(name: str, value: object) -> tuple[str, ...]:
 
 
 def checked_resources(name: str, value: object) -> Mapping[str, float]:
-    """Return an immutable dictionary of resources."""
+    """Check an option such as ``{"gpu": 1}``, and return it as a read-only mapping."""
     _check_size(name, value.keys() if isinstance(value, Mapping) else ())
     if not isinstance(value, Mapping) or not all(
         isinstance(key, str) and key and is_plain(key) and _is_number(amount)
@@ -350,7 +350,7 @@ def checked_resources(name: str, value: object) -> Mapping[str, float]:
 
 
 def checked_label(name: str, value: object) -> str:
-    """Return a string; None becomes ""."""
+    """Check that the value of an option is a valid label, and return it; "" for None."""
     if value is None:
         return ""
     if isinstance(value, str) and len(value) > LABEL_LENGTH_MAX:
@@ -363,7 +363,7 @@ def checked_label(name: str, value: object) -> str:
 
 
 def checked_tags(name: str, value: object) -> Mapping[str, TagValue]:
-    """Return an immutable dictionary of strings and numbers."""
+    """Check that an option maps names to strings or numbers; return a read-only copy."""
     if not isinstance(value, Mapping) or not all(map(is_name, value)):
         raise _wrong(name, "a dict, by names of letters, digits, - and _", value)
     if len(value) > COUNT_MAX:

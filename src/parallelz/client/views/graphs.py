@@ -72,7 +72,7 @@ class NodeRun(NamedTuple):
 
 
 def runs_of(graph: Graph[N], results: Mapping[N, HasMetadata]) -> dict[N, NodeRun]:
-    """Return the runs of all nodes whose tasks have completed."""
+    """Return when and on which engine each node's task ran, for the completed ones."""
     runs = {}
     for node in predecessors_of(graph):
         metadata = results[node].metadata if node in results else None

@@ -19,10 +19,10 @@ _PARTS_OF_IMPORT = ("IMPORT_FROM", "SWAP", "POP_TOP")  # besides those that stor
 
 @contextlib.contextmanager
 def recorded_imports(*, quiet: bool) -> Iterator[list[str]]:
-    """Yield a list that collects the import statements of the caller's caller.
+    """Yield a list that collects the import statements which run in the ``with`` block.
 
-    It ignores imports inside imported modules and in other threads. Unless `quiet`, print each
-    one.
+    Imports inside the imported modules and in other threads are ignored. Unless `quiet`, each
+    import is printed.
     """
     statements: list[str] = []
     original = builtins.__import__

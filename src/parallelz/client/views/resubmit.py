@@ -33,7 +33,11 @@ def resubmit(
     function: Callable[..., object] | None,
     flags: Mapping[str, object],
 ) -> AsyncResult:
-    """See `Client.resubmit`."""
+    """Submit recorded tasks again, or the items of a saved map that have no result.
+
+    Another `function` and other `flags` are allowed only for a saved map. This implements
+    `Client.resubmit`.
+    """
     connection = client.connection
     if (saved := saving.map_in(connection, jobs)) is not None:
         return completion.complete(connection, saved, function, _changed_options(client, flags))

@@ -39,14 +39,14 @@ class MapKeywords(TypedDict, total=False):
 
 
 class MapSyncKeywords(MapKeywords, total=False):
-    """Those of `View.map_sync`."""
+    """The keywords of `View.map_sync` that do not change the type of its result."""
 
     max_outstanding: MaxOutstanding | None
     progress: bool
 
 
 class MapAsyncKeywords(MapKeywords, total=False):
-    """Those of `View.map_async`."""
+    """The keywords of `View.map_async` that do not change the type of its result."""
 
     keep: bool | None
 

@@ -38,12 +38,15 @@ class SubmittingView(Protocol):
 
 
 def streams_for(view: SubmittingView, function: Function) -> Streams | None:
-    """Return the streams for calls of a function; built-in tasks such as push get none."""
+    """Return the view's seeded random streams, to use for calls of a function.
+
+    Return None if the view has no seed, or if the function is a built-in task such as `push`.
+    """
     return None if isinstance(original_of(function), Definition | None) else view._streams
 
 
 def stream_indices(view: SubmittingView) -> Sequence[int]:
-    """Return the index of the stream for each item of a map; none without a seed."""
+    """Return the index of each item's random stream in a map; empty if there is no seed."""
     return () if view._streams is None else view._streams.indices
 
 
@@ -59,7 +62,11 @@ def submit_each(
     indices: Iterable[object] = (),
     engine_ids: Sequence[EngineId] | None = None,
 ) -> Submission:
-    """Submit a task for each call. With a seed, `indices` has the streams of each."""
+    """Submit a task for each call, with the view's options.
+
+    If the view has a seed, `indices` selects the random streams of each call. A direct view
+    gives the calls to its engines in turn, or to `engine_ids` if given.
+    """
     connection = view._connection
     if not calls:
         return Submission(connection.session_id, 0, time.time()).with_tasks(0)
@@ -83,7 +90,11 @@ def call_each(
 def submit_waiting(
     view: SubmittingView, function: Definition, args: tuple[object, ...]
 ) -> AsyncResult:
-    """Submit a balanced task: a direct one would wait here for the results among `args`."""
+    """Submit a call whose arguments may be unfinished results, without waiting for them.
+
+    The task is load-balanced among the view's engines even for a direct view, because
+    submitting a direct task would wait here for those results.
+    """
     connection, options = view._connection, view._options()
     if engine_ids := view._engine_ids():
         options = replace(options or TaskOptions(), engine_ids=engine_ids)

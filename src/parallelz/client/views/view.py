@@ -1042,9 +1042,9 @@ class View(ABC):
 
     @abstractmethod
     def _submitter(self) -> Callable[..., Submission]:
-        """Return ``submit(function, call)``, which uses the current options.
+        """Return a function ``submit(function, call)`` that uses the view's current options.
 
-        That of a balanced view also takes several calls.
+        For a balanced view, that function also accepts several calls.
         """
 
     @overload

@@ -62,7 +62,7 @@ class Backpressure:
         self._due_s = math.inf
 
     def tick(self, now_s: float) -> float:
-        """Check the link; return when to call this again."""
+        """Warn if submissions have been stuck for a while; return when to call this again."""
         if not self._waiting or self._link.has_room:
             self._count, self._due_s = -1, math.inf
         elif self._link.acknowledged_count != self._count:
@@ -78,7 +78,7 @@ class Backpressure:
         return self._due_s
 
     def why(self, numbers: Iterable[int]) -> dict[int, str]:
-        """Return, by number, why tasks have not been sent yet. Any thread may call this."""
+        """Return why tasks wait to be sent, by task number. Any thread may call this."""
         if self._link.has_room:
             return {}
         wanted, told, count = sorted(numbers), {}, 0

@@ -57,7 +57,9 @@ def close_all(
 
 
 class _ExitHandler:
-    """Handles these signals for all clients of the process, and cleans up after the last.
+    """Delivers the clients' unsent tasks before SIGTERM or SIGHUP ends this process.
+
+    It also removes shared hooks and threads when the last client has been closed.
 
     Attributes
     ----------
@@ -83,7 +85,10 @@ class _ExitHandler:
         return bool(self._pumps)
 
     def wait_for(self, pump: Pump) -> None:
-        """Deliver the messages of `pump` before a signal ends this process."""
+        """Register a client's sending loop, whose messages must be delivered before an exit.
+
+        If a signal such as SIGTERM is about to end this process, its handler waits for `pump`.
+        """
         with self._lock:
             self._pumps.add(pump)
             for handler in self._handlers:
@@ -91,7 +96,10 @@ class _ExitHandler:
             resume_serving()
 
     def add_cleanup(self, cleanup: Callable[[], object]) -> Callable[[], None]:
-        """See `at_fatal_signal`."""
+        """Call `cleanup` before SIGTERM or SIGHUP ends this process.
+
+        Return a function that unregisters it. `at_fatal_signal` has the details.
+        """
 
         def unregister() -> None:
             self._cleanups.pop(unregister, None)
@@ -104,7 +112,10 @@ class _ExitHandler:
         return unregister
 
     def forget(self, pump: Pump, *, is_outlived: bool) -> None:
-        """Note that a client is closed, and whether its cluster goes on."""
+        """Stop tracking a closed client, given its `pump`; after the last one, clean up.
+
+        `is_outlived` says whether the client's cluster keeps running.
+        """
         with self._lock:
             self._pumps.discard(pump)
             if is_outlived and pump.awaited and not pump.is_abandoned:
@@ -118,7 +129,10 @@ class _ExitHandler:
         term_unused_context()
 
     def remove_unused(self) -> None:
-        """Remove the handlers if nothing needs them; only the main thread leaves no trace."""
+        """Remove the signal handlers if no client or cleanup needs them.
+
+        Only a call in the main thread can remove them completely.
+        """
         with self._lock:
             for handler in () if self._pumps or self._cleanups else self._handlers:
                 handler.remove()
@@ -164,7 +178,7 @@ class _ExitHandler:
         running.acquire(timeout=CLEANUP_TIMEOUT_S)
 
     def stay(self) -> None:
-        """Stop here if the process is about to end."""
+        """Block this thread forever if a fatal signal is already ending the process."""
         while self.has_begun:
             time.sleep(1.0)
 

@@ -138,7 +138,7 @@ class Request(NamedTuple):
 
 
 class Connection:
-    """The part of a client behind its public methods.
+    """A client's connection to the controller, which submits tasks and receives answers.
 
     Parameters
     ----------
@@ -271,7 +271,11 @@ class Connection:
         self.pump.start()
 
     def serve(self, mode: MapMode, heritage: Heritage | None) -> None:
-        """Declare that the engines only run maps of this mode, and what they have inherited."""
+        """Declare that the engines exist only to run this client's maps, as in a pool.
+
+        `mode` says how those maps behave. `heritage` has the objects that the engines have
+        inherited as forks of this program, and is None if they are not forks.
+        """
         self.linter.mode = mode
         self.definitions.heritage = heritage
         self.debuggers.is_reachable = not mode.fresh_workers
@@ -392,7 +396,7 @@ class Connection:
         return submission
 
     def fixed(self, function: Function) -> Fixed:
-        """Return a function as it is now, for several calls that count as one."""
+        """Pickle a function as it is now, so that several submissions send the same state."""
         definition = self.keep(self.definitions.of(function))
         if isinstance(function, Fixed):
             return function._replace(definition=definition)
@@ -460,11 +464,12 @@ class Connection:
         return PreparedTask(called, payload, found)
 
     def _packed(self, payload: Payload) -> SharedBuffer | None:
-        """Write a call of a burst into shared memory, as an item of a slice; None for others.
+        """Write a pickled call into shared memory, where it can be sent with its neighbours.
 
-        A lone call is quicker without a slice. One slow call holds a whole segment, so a burst
-        may have only a few more than its unfinished calls would fill. Without slices, a burst
-        of calls with arrays of 80 kB takes nearly twice as long.
+        This makes a rapid series of calls with arrays of 80 kB nearly twice as fast. Return
+        None if the call must be sent on its own: if no other task is unfinished, if it is too
+        large, or if too many segments of shared memory are in use. That limit exists because
+        one slow call keeps a whole segment allocated.
         """
         count, nbytes = len(self.ledger.awaited), payload.nbytes
         count_max = min(count * nbytes, BYTES_MAX) // PACKED_BYTES + SPARE_SEGMENTS_COUNT
@@ -488,7 +493,11 @@ class Connection:
         *,
         is_direct: bool = False,
     ) -> Iterator[list[PreparedTask]]:
-        """Pickle calls; yield them whenever they fill a slice. Errors have the call's index."""
+        """Pickle calls one by one, and yield them in groups of about `SLICE_BYTES`.
+
+        Direct calls are yielded as one group. A SerializationError gets the index of its call,
+        counted from `first_index`.
+        """
         made: list[PreparedTask] = []
         nbytes = 0
         pickler = CallPickler(
@@ -528,9 +537,10 @@ class Connection:
         sequences: Sequence[Iterable[object]],
         options: TaskOptions | None = None,
     ) -> list[Submission]:
-        """Submit a task for each item of the sequences, one slice after another.
+        """Submit a map: one task for each item of the sequences.
 
-        If an item cannot be read or pickled, the slices that have left are cancelled.
+        The items are pickled and sent in groups, so engines can start early. If an item cannot
+        be read or pickled, the tasks that were already sent are cancelled.
 
         Returns
         -------
@@ -575,11 +585,15 @@ class Connection:
         pauses_gc: bool = False,
         take: Take = list,
     ) -> Iterator[list[tuple[Definition, MessageContent]]]:
-        """Pickle calls; yield each slice, and tasks of their own once one fits into none.
+        """Pickle the calls of a map, and yield the contents of its messages as they are ready.
 
-        `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
-        searching tiny ones for cycles takes longer than pickling them, but reading a lazy
-        sequence may leave much garbage.
+        Many calls share one message, called a slice. From the first call that needs special
+        handling, such as one with an unfinished result as an argument, all are pickled one by
+        one.
+
+        `count` items of the map come before these calls. `pauses_gc` pauses the garbage
+        collector while they are read. That is faster for calls in memory, but a lazy sequence
+        may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
         slicer = Slicer(calls, self._sharing.pack, joint, take)
@@ -684,7 +698,7 @@ class Connection:
         return submission
 
     def keep(self, definition: Definition) -> Definition:
-        """Return a definition as it is sent, which the user cannot change."""
+        """Return a copy of a pickled function that later changes to its data cannot affect."""
         with self._registration:
             return self.definitions.keep(definition)
 
@@ -712,7 +726,11 @@ class Connection:
         self.pump.waiting.append(unsent)
 
     def _define(self, definition: Definition, submission: Submission) -> None:
-        """Send a definition if the controller lacks it; keep it until the tasks have ended."""
+        """Queue a pickled function for sending, unless the controller already has it.
+
+        The submission keeps it until its tasks have ended, because a restarted controller may
+        need it again.
+        """
         self.pump.waiting.extend(self.definitions.needed(definition))
         kept = self.definitions.kept[definition.digest]
         if not any(each is kept[0] for each in submission.definitions):
@@ -770,7 +788,11 @@ class Connection:
         return Request(self.ledger, request_id)
 
     def ask_ahead(self, request: Callable[[int], Message]) -> Request:
-        """Do `ask` while tasks are being registered, in `options_for` of `submit_prepared`."""
+        """Send a request without waiting, while the caller holds the lock for submitting.
+
+        This is `ask` for the callback `options_for` of `submit_prepared`, which runs under that
+        lock.
+        """
         self._next_request += 1
         message = self.ledger.wanted_replies[self._next_request] = request(self._next_request)
         if isinstance(message, FOLLOWING):
@@ -786,9 +808,10 @@ class Connection:
         kind: Any = Any,  # noqa: ANN401 - a type
         if_slow: str = "",
     ) -> Any:  # noqa: ANN401
-        """Send a request and wait for its answer. See `ask` and `Request.take`.
+        """Send a request to the controller, wait for the answer, and decode it as `kind`.
 
-        `if_slow` is a warning for the user, given after `SLOW_S`.
+        `request` creates the message for a given id. `if_slow` is a warning for the user, which
+        is given after `SLOW_S`.
         """
         asked = self.ask(request)
         try:

@@ -32,7 +32,11 @@ class ControllerWatch:
         self._due_s = math.inf
 
     def tick(self, now_s: float, *, is_awaited: bool) -> float:
-        """Check if that is due; return when to call this again."""
+        """During an outage, give up if no process is left to restart the controller.
+
+        `is_awaited` says whether the client is waiting for the controller to return. Return
+        when to call this again.
+        """
         if not is_awaited or self._runtime_dir is None:
             self._due_s = math.inf
         elif self._due_s == math.inf:

@@ -81,7 +81,10 @@ class Debuggers:
             self._open[task_id].said.append(message)
 
     def expect(self, task_id: TaskId, engine_id: EngineId) -> Debugged:
-        """Return a task whose debugger is about to open without a stop."""
+        """Register and return a task whose debugger will open although it has not stopped.
+
+        That happens when the user debugs a task that has already failed.
+        """
         return self._open.setdefault(task_id, Debugged(task_id, engine_id))
 
     def open(self, task_id: TaskId, theme: str) -> Debugged | None:

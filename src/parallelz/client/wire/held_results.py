@@ -61,7 +61,7 @@ def _missing(results: Iterable[HeldResult]) -> str:
 
 
 class _Copy:
-    """A copy that has been ordered."""
+    """One running download of a large result from another host."""
 
     def __init__(self, held: HeldResult) -> None:
         self.held = weakref.ref(held)
@@ -70,7 +70,12 @@ class _Copy:
 
 
 class HeldResults:
-    """All such results of a client. Other threads than the driver only append to its queues."""
+    """Manages a client's large results that have stayed on the engines' hosts.
+
+    It copies them here when they are needed, and releases them when the program drops them.
+    Only the thread that receives messages does that work; other threads just append to its
+    queues.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self.pump: Pump
@@ -93,15 +98,17 @@ class HeldResults:
         self._pid = os.getpid()
 
     def __bool__(self) -> bool:
-        """Return whether there are any."""
+        """Return whether any result of this client has stayed on another host."""
         return bool(self._by_task)
 
     def buffers_of(
         self, ended: TaskEnded, buffers: Sequence[Buffer], submission: Submission | None = None
     ) -> Sequence[Buffer]:
-        """Return the buffers for an answer: a `HeldResult` if these are markers.
+        """Return the buffers to store for a finished task's result.
 
-        `submission` is needed for a task that this client does not await.
+        If the data has stayed on the engine's host, `buffers` has only placeholders. Then
+        return a `HeldResult`, which can fetch the data. `submission` is needed for a task that
+        this client does not await.
         """
         task_id, marker = ended.task_id, first_marker(buffers)
         if marker is None:
@@ -125,12 +132,18 @@ class HeldResults:
         return held
 
     def note_reader(self, reader: object, submissions: Iterable[Submission]) -> None:
-        """Note the object by which the program holds submissions that a task needs."""
+        """Note that the program can read these submissions' results as long as `reader` lives.
+
+        Results that only other tasks need are not copied to this process.
+        """
         for submission in submissions:
             self._readers.setdefault(submission, weakref.WeakSet()).add(reader)
 
     def _is_wanted(self, ref: weakref.ref[Submission]) -> bool:
-        """Return whether the program, and not only a task, holds a submission."""
+        """Return whether the program may still read a submission's results.
+
+        It cannot if they are kept only as arguments of other tasks.
+        """
         submission = ref()
         if submission is None:
             return False
@@ -169,7 +182,11 @@ class HeldResults:
         return self.pump.wait(are_settled, timeout_s)
 
     def finish(self) -> None:
-        """Wait for the copies that the program expects to have, before it loses the cluster."""
+        """Copy here the results that the program still holds, before it loses its cluster.
+
+        Results with ``keep=True`` are left out. Give up with a warning if no data arrives for a
+        long time.
+        """
         results = [ref() for ref in self._by_task.valuerefs()]
         wanted = [r for r in filter(None, results) if not r.is_kept and r.is_wanted()]
         with contextlib.suppress(ClusterError):
@@ -216,7 +233,7 @@ class HeldResults:
             self.pump.put_control(CopyResult(held.task_id, held.key, held.nbytes))
 
     def introduce(self, controller_id: str) -> None:
-        """Tell a new controller which copies are here, and which are wanted."""
+        """Tell a restarted controller which results this client has copied or is copying."""
         is_new = self._controller_id not in ("", controller_id)
         self._controller_id = controller_id
         if not is_new:
@@ -229,7 +246,7 @@ class HeldResults:
             self._begin(copy.held())
 
     def handle(self, message: HeldMessage, buffers: Sequence[Buffer]) -> None:
-        """Handle a message about such results."""
+        """Handle a message about a large result that has stayed on an engine's host."""
         match message:
             case FetchValue() if (copy := self._copies.get(message.key)) is not None:
                 self._continue(copy, message)

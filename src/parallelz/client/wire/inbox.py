@@ -191,7 +191,11 @@ class Inbox:
             )
 
     def _log(self, message: TaskEnded | LiveOutput, records: list[log_relay.Record]) -> None:
-        """Pass on the new log records of a pending task. Its end repeats the earlier ones."""
+        """Pass a task's new log records to this process's logging.
+
+        The task's final message repeats the records that it has sent while running, so those
+        are skipped.
+        """
         found = self._ledger.find(message.task_id)
         if found is None or not found[0].is_pending(found[1]):
             return
@@ -229,7 +233,11 @@ class Inbox:
     # -- after a restart of the controller ---------------------------------------------------
 
     def introduce_bulk(self, envelope_count: int) -> list[Item]:
-        """Return the functions of tasks that follow, and which sent tasks are unfinished."""
+        """Return the messages that a restarted controller needs first on the link for tasks.
+
+        They define the functions of the tasks that follow, and say which of the tasks that were
+        sent earlier are unfinished.
+        """
         with self._registration:
             pop_all(self.pump.waiting, DefineFunction)  # they come first now
             # A copy, because other threads append requests.
@@ -255,7 +263,7 @@ class Inbox:
             yield from submission.definitions
 
     def introduce_control(self, _: int) -> list[Item]:
-        """Return the unanswered requests."""
+        """Return the unanswered requests, to send them again to a restarted controller."""
         with self._registration:
             return [(request, ()) for request in self._questions(is_following=False)]
 
@@ -282,7 +290,11 @@ def _first_number(waiting: Iterable[Unsent]) -> float:
 
 
 def _sent_tasks(kept: Iterable[msgspec.Raw]) -> tuple[float, dict[Digest, None]]:
-    """Return the number of the first task in envelopes that were sent, and all functions."""
+    """Return the lowest task number in these encoded messages, and the digests of functions.
+
+    The messages were sent, and are kept to be sent again. The number is infinite if they submit
+    no task.
+    """
     first = math.inf
     digests: dict[Digest, None] = {}
     for message in chain.from_iterable(map(_decode, kept)):

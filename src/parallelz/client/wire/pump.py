@@ -115,10 +115,10 @@ class OutageNotice:
 
 
 class EndWatcher(Protocol):
-    """An object that must know when nothing can arrive any more."""
+    """An object that must learn when a client's connection to its controller has ended."""
 
     def take_end(self, reason: str) -> None:
-        """Handle the end. This may be called more than once."""
+        """Handle the end of the client's connection. This may be called more than once."""
 
 
 class Pump:
@@ -219,7 +219,11 @@ class Pump:
         self.wake()
 
     def put_urgent(self, outgoing: Item) -> None:
-        """Append a request or a value, which overtakes messages that wait for room."""
+        """Queue a message that must be sent even while the controller accepts no more tasks.
+
+        Examples are a request, and a result that another task needs. They overtake the
+        submissions that are held back.
+        """
         self.waiting.append(outgoing)
         self._has_urgent = True  # last, so that a thread that checks too early checks again
 
@@ -273,7 +277,7 @@ class Pump:
                 return False
 
     def warn(self) -> None:
-        """Turn the notices into warnings in this thread."""
+        """Raise the queued notices for the user as warnings in this thread."""
         while (notice := self._next_notice()) is not None:
             warn_user(str(notice), type(notice))
 
@@ -302,7 +306,7 @@ class Pump:
         waits.join(self._background, timeout_s)
 
     def set_obstacle(self, reason: str) -> None:
-        """Record that nothing can arrive any more, and wake all waiting threads."""
+        """Record why nothing can arrive from the controller any more; tell `end_watchers`."""
         self.obstacle = reason
         for watcher in list(self.end_watchers):
             watcher.take_end(reason)
@@ -338,7 +342,10 @@ class Pump:
                 return is_done()
 
     def _became_driver(self, is_done: Callable[[], bool], left_s: float) -> bool:
-        """Become the driver if there is none; otherwise wait for a change and return False."""
+        """Become the thread that sends and receives messages, if no other one is; return True.
+
+        Otherwise wait up to `left_s` for a change, and return False.
+        """
         with self._lock:
             if is_done():  # the driver has just handled the answer, and woken the waiters
                 return False
@@ -359,7 +366,11 @@ class Pump:
             return False
 
     def _drive(self, is_done: Callable[[], bool], until_s: float | None) -> bool:
-        """Drive until `is_done`, or until something else needs attention."""
+        """Send and receive messages until `is_done` returns True; return whether it did.
+
+        Return early at the deadline `until_s`, or if a signal, a warning or the end of the
+        connection needs attention.
+        """
         while True:
             left_s = POLL_MAX_S if until_s is None else until_s - time.monotonic()
             self._step(min(max(left_s, 0.0), POLL_MAX_S, WAIT_MAX_S))
@@ -543,7 +554,10 @@ class Pump:
         )
 
     def _is_full(self, link: PeerLink[ToClient]) -> bool:
-        """Return whether a link has no room. When closing, everything is sent."""
+        """Return whether the controller accepts no more messages on a link for now.
+
+        While the client is closing, this is False, so that everything is sent.
+        """
         return not (link.has_room or self._is_closing)
 
     def _send_waiting(self) -> None:
@@ -562,7 +576,7 @@ class Pump:
             link.flush()
 
     def _put_urgent(self) -> None:
-        """Send those waiting messages that need no room."""
+        """Send the queued requests and results that may overtake held-back submissions."""
         if self._has_urgent:
             self._has_urgent = False
             for message, buffers in pop_all(self.waiting, URGENT):
@@ -600,10 +614,10 @@ def wait_in_task(
     timeout_s: float | None,
     engine: Lender,
 ) -> bool:
-    """Wait in a task, and lend its engine to the awaited tasks.
+    """Wait inside a task, and let its engine run the awaited tasks meanwhile.
 
-    They use it only if no other engine has room. Such a task may take longer than
-    `timeout_s`.
+    They run here only if no other engine has room. One of them may take longer than
+    `timeout_s`. Return whether `is_done` became true.
     """
     if running_methods:
         if ledger.awaited and timeout_s != 0:

@@ -31,7 +31,9 @@ def ask_recorder(
     what: object,
     kind: Any = Any,  # noqa: ANN401 - a type
 ) -> Any:  # noqa: ANN401
-    """Ask a question of `store.recorder`; return the answer, decoded as `kind`.
+    """Query the history; return the answer, decoded as the type `kind`.
+
+    `question` names the request to `store.recorder`, and `what` has its arguments.
 
     Raises
     ------
@@ -105,7 +107,10 @@ def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskI
 
 
 def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
-    """Ask the controller; return the answer as this type. See `AskState` for the question."""
+    """Ask the controller about its state, and return the answer as the type `kind`.
+
+    `question` is a topic such as "overview", with any further fields of `AskState`.
+    """
     answer: T = connection.answer_to(lambda number: AskState(number, *question, **more), kind)
     return answer
 

@@ -8,7 +8,9 @@ from parallelz.protocol.messages import ConfirmTasks, Message
 
 
 class Receipts:
-    """Knows which tasks are safe. It asks the controller only when this matters.
+    """Tracks which tasks the controller has confirmed, so that they survive the client's exit.
+
+    It asks the controller only when that matters.
 
     Parameters
     ----------
@@ -34,9 +36,10 @@ class Receipts:
         self._is_leaving = False
 
     def covers(self, number_end: int) -> bool:
-        """Return whether the tasks below this number are safe. If not, ask.
+        """Return whether the controller has confirmed all tasks numbered below `number_end`.
 
-        A task that has ended is safe when the history has it: there, others find its result.
+        If not, ask it to, without waiting. A finished task is confirmed when the history has
+        it, because other clients find its result there.
         """
         if number_end <= self._confirmed_end:
             return True
@@ -46,10 +49,10 @@ class Receipts:
         return False
 
     def covers_all(self) -> bool:
-        """Return whether the client may end, because all tasks are safe. If not, ask.
+        """Return whether the client may exit, because all its tasks are confirmed.
 
-        If the cluster keeps running, the controller must then store large arguments, which it
-        leaves with their clients otherwise.
+        If not, ask the controller to confirm them. If the cluster keeps running, the controller
+        must first store the large arguments that it otherwise leaves with the client.
         """
         if self.is_outlived and not self._is_leaving:
             self._is_leaving = True
@@ -57,11 +60,15 @@ class Receipts:
         return self.covers(self._submitted_count())
 
     def confirm(self, number_end: int, *, is_leaving: bool = False) -> None:
-        """Record that the tasks below this number are safe."""
+        """Record that the controller has confirmed all tasks numbered below `number_end`.
+
+        `is_leaving` says that the confirmation answers the request of a client that is about to
+        exit.
+        """
         if is_leaving == self._is_leaving:  # otherwise it answers an earlier request
             self._confirmed_end = max(self._confirmed_end, number_end)
 
     def ask_again(self) -> None:
-        """Repeat an unanswered request to a new controller."""
+        """Ask a restarted controller to confirm the tasks, if the old one never answered."""
         if self._asked_end > self._confirmed_end:
             self._put(ConfirmTasks(self._asked_end, self._is_leaving))

@@ -107,7 +107,7 @@ class Registration:
                 raise
 
     def add(self, submission: Submission, digest: Digest, data: bytes | SharedBuffer) -> bool:
-        """Register a single small task without the context, which takes longer than the rest.
+        """Number one small task and queue it, without the cost of ``with registration``.
 
         Return False if that is not possible at the moment.
 

@@ -58,7 +58,10 @@ class OpenCall:
     def refer_to(
         self, places: Sequence[tuple[Submission, int]], how: How
     ) -> tuple[object, ...]:
-        """Add tasks as inputs; return a reduce value that becomes their results."""
+        """Make tasks inputs of this call; return what `__reduce__` must return for them.
+
+        On the engine, that pickle loads as the tasks' results, combined as `how` says.
+        """
         # Pickling may be repeated, and a result may occur twice, but each is one input.
         numbers = [self._number_of(*place) for place in places]
         first = numbers[0] if numbers else 0
@@ -120,7 +123,10 @@ _local = _Local()
 def pickling(
     ledger: OpenCall | Ledger | None, dump: Callable[..., T], *args: object
 ) -> tuple[T, OpenCall | None]:
-    """Return ``dump(*args)``, which pickles a call, and the call if it has inputs.
+    """Run ``dump(*args)``, which pickles a call, and collect the results among its arguments.
+
+    Return what `dump` returns, and the `OpenCall` that lists the tasks whose results the
+    controller must provide, or None if there are none.
 
     Parameters
     ----------
@@ -146,7 +152,7 @@ def pickling(
 
 
 def dump_waiting(call: payload.Call) -> payload.Payload:
-    """Pickle a call on its own; wait for all results in it."""
+    """Pickle a call, and replace each `AsyncResult` in it by its value, waiting if needed."""
     return pickling(None, payload.dump, call)[0]
 
 
@@ -158,7 +164,10 @@ def current() -> OpenCall | None:
 
 
 def in_place(get: Callable[[], object]) -> tuple[object, ...]:
-    """Return a reduce value that becomes the value of a result; may wait for it."""
+    """Return a value for `__reduce__` that unpickles as what `get` returns.
+
+    `get` fetches a task's result, and may wait for it.
+    """
     try:
         value = get()
     except Exception as error:  # noqa: BLE001 - the task may raise anything

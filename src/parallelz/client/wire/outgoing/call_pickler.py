@@ -218,7 +218,11 @@ class CallPickler:
         return self._separating.get(key, False)
 
     def dump(self, definition: Definition, call: Call) -> Dumped:
-        """Return a pickled call, and the definition with the parts that it needs."""
+        """Pickle a call; return its function's definition and the pickled arguments.
+
+        Large arguments that several calls share are attached to the definition, so that each
+        engine gets them only once.
+        """
         if inherited.current.get() is not self.comparison:
             with inherited.comparing(self.comparison):
                 return self.dump(definition, call)
@@ -331,7 +335,10 @@ class CallPickler:
         return found
 
     def _values_in(self, call: Call, is_whole: Callable[[object], bool]) -> Iterator[object]:
-        """Yield the arguments that may be large, and what they hold unless they are whole."""
+        """Yield a call's arguments that may be large, and the values in their attributes.
+
+        Objects for which `is_whole` returns True are not searched.
+        """
         for argument in arguments_in(call, is_whole):
             if type(argument) not in _SMALL_TYPES:
                 yield argument

@@ -28,7 +28,10 @@ PLACES_COUNT_MAX = 10_000
 
 
 class Copies:
-    """The copies that a client has made. Several threads may use it."""
+    """Copies the buffers in a client's arguments, so that users may change the originals.
+
+    Several threads may use it.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()  # guards the next attribute

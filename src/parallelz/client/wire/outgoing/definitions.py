@@ -115,7 +115,7 @@ def with_function(options: TaskOptions | None, function: Function) -> TaskOption
 
 @dataclass
 class _SlowChecks:
-    """The checks of one function that have found no change."""
+    """Measures the time spent on checking one function for changes without finding any."""
 
     total_s: float = 0.0
     ended_s: float = 0.0
@@ -204,9 +204,10 @@ class Definitions:
         mode: MapMode = DEFAULT_MODE,
         changes: ModuleChanges | None = None,
     ) -> Definition:
-        """Return the definition of a function in its current state, with the initializers.
+        """Pickle a function in its current state, together with the client's initializers.
 
-        `mode` and `changes` are those of its map.
+        For a map, `mode` says how it behaves, and `changes` adds what the program has changed
+        in its modules.
         """
         if isinstance(function, Fixed):
             return function.definition
@@ -262,9 +263,10 @@ class Definitions:
         return definition
 
     def comparison(self) -> Comparison | None:
-        """Return a new `Comparison` with what the engines have inherited; None if not forks.
+        """Return a new object that tells which objects forked engines still have unchanged.
 
-        It caches its answers, so it must serve only one submission.
+        Those need not be sent. Return None if the engines are not forks. The object caches its
+        answers, so it must serve only one submission.
         """
         return None if self.heritage is None else Comparison(self.heritage)
 

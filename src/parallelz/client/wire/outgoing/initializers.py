@@ -77,9 +77,9 @@ class Initializers:
         self._pool_numbers = itertools.count(1)
 
     def open_pool(self) -> Initializers:
-        """Return an empty list of steps for a new pool of this client.
+        """Return an empty list of initializers for a new pool of this client.
 
-        Engines keep what these steps set up until after `close_pool`.
+        Engines keep what these initializers set up until after `close_pool`.
         """
         with self._lock:
             name = f"{self._client}{POOL_MARK}{next(self._pool_numbers)}"
@@ -100,7 +100,7 @@ class Initializers:
         skipped: Collection[int],
         origin: Origin | None = None,
     ) -> int:
-        """Add a step; return its number.
+        """Add an initializer or a persistent `push`, and return its number.
 
         Parameters
         ----------
@@ -133,16 +133,16 @@ class Initializers:
         return [(f, call, sent() if callable(sent) else sent) for f, call, sent in found]
 
     def watch(self, number: int, trial: Submission) -> None:
-        """Record the tasks that run a new step on the present engines.
+        """Record the tasks that run a new initializer or `push` on the present engines.
 
-        If they fail on all engines, the step is removed, so that it does not fail every later
-        task.
+        `number` identifies it, and `trial` has the tasks. If they fail on all engines, it is
+        removed, so that it does not fail every later task.
         """
         with self._lock:
             self._trials[number] = trial
 
     def remove(self, number: int) -> None:
-        """Remove a step."""
+        """Remove the initializer or persistent `push` with this number."""
         with self._lock:
             self._replace([each for each in self.entries if each.step.number != number])
 
@@ -157,7 +157,11 @@ class Initializers:
             self._replace([e for e in self.entries if e.names is None or not is_everywhere])
 
     def wrap(self, definition: Definition, *, is_trial: bool = False) -> Definition:
-        """Return a definition that runs the steps first; see `WithSteps` for `is_trial`."""
+        """Attach the initializers and persistent pushes to a pickled function.
+
+        Engines then run those that they lack before the function. `is_trial` marks the tasks
+        that only bring a newly added one to the present engines.
+        """
         with self._lock:
             if self._trials:
                 self._settle()
@@ -181,7 +185,7 @@ class Initializers:
         return msgspec.structs.replace(wrapped, parts=tuple(merged.values()))
 
     def _settle(self) -> None:
-        """Remove steps that failed everywhere, and values that later steps have replaced."""
+        """Remove initializers and pushes that failed on all engines, and superseded pushes."""
         for number, trial in list(self._trials.items()):
             if trial.pending_count:
                 continue
@@ -202,9 +206,10 @@ def _copied(pickled: Nested) -> Nested:
 
 
 def _without_replaced(entries: list[_Entry], number: int) -> list[_Entry]:
-    """Return the entries without pushes whose names the step `number` pushes again.
+    """Return the entries without the earlier pushes that the push `number` has overwritten.
 
-    An initializer, or a push of ``a.b``, may need the earlier values, so these stay.
+    Earlier pushes stay if an initializer, or a push of an attribute such as ``a.b``, comes in
+    between, because that may need their values.
     """
     place = next((i for i, each in enumerate(entries) if each.step.number == number), 0)
     kept = list(entries)

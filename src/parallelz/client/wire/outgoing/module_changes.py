@@ -115,7 +115,7 @@ class ModuleChanges:
         ]
 
     def is_read(self, change: Change) -> bool:
-        """Return whether the map's code names what has changed."""
+        """Return whether the map's code mentions the variable that this change concerns."""
         return self._tasks.reads(change)
 
     # -- what has changed, and which code the map runs -------------------------------------
@@ -194,7 +194,11 @@ class ModuleChanges:
         )
 
     def _add_states_at_import(self) -> None:
-        """Add the settings from which each module was built, as by ``from config import N``."""
+        """Add to the patch which changes already existed when each module was imported.
+
+        A module that runs ``from config import N`` must get the same value on the engines as it
+        did here.
+        """
         states: dict[int, State] = {}  # nested imports share their list of changes
         for name, snapshot in self._snapshots.items():
             if snapshot.before is None:
@@ -218,7 +222,12 @@ class ModuleChanges:
     def _sent_among(
         self, changes: list[Change], withheld: dict[Change, Withheld], purpose: str
     ) -> Ranks:
-        """Return the changes that travel, and record why the others do not."""
+        """Return the changes to modules that are sent to the workers, each with its rank.
+
+        The rank says whether an import or the program has made the change, or whether the
+        engines may have a value of their own. For the other changes, log the reason, and plan a
+        warning if that is doubtful.
+        """
         ranks: Ranks = {}
         reasons: dict[Change, Withheld] = {}
         for change in changes:
@@ -266,7 +275,7 @@ class ModuleChanges:
         return not self._program.assigns(change)  # ``lab.templates.filters["si"] = si``
 
     def _add_edits(self, sent: Ranks) -> State:
-        """Add the edits for one state of the program to the patch."""
+        """Pickle these changes into the patch; return a digest of them for each module."""
         state: State = {}
         for module, ranks in grouped(sent, lambda change: change.module).items():
             digest, pickled = self._packer.dump(ranks)
@@ -317,7 +326,10 @@ class ModuleChanges:
             self._missing.setdefault(change.label, (change, reason))
 
     def _warnings_for(self, code: Code) -> Iterator[str]:
-        """Yield one warning of each missing change that this code reads."""
+        """Yield a warning for each change that `code` reads but the workers do not get.
+
+        Each change is reported only once.
+        """
         for label, (change, reason) in [*self._missing.items()]:
             if code.reads(change):
                 del self._missing[label]
@@ -328,7 +340,7 @@ class ModuleChanges:
                 )
 
     def _check_calls(self, calls: Sequence[payload.Call]) -> Iterator[str]:
-        """Yield warnings of the missing changes that the items of a lazy map lead to."""
+        """Yield warnings if new items of a lazy map bring code that reads an unsent change."""
         if new := self._of_new_kinds([each for _, args, _ in calls for each in args]):
             yield from self._warnings_for(Code(Reached([self._function, *new]).functions))
 

@@ -55,7 +55,7 @@ URGENT = FOLLOWING | ProvideValue  # these must not wait for room
 
 
 def with_inputs(options: TaskOptions | None, call: arguments.OpenCall) -> TaskOptions:
-    """Add the inputs of a call to its options."""
+    """Return task options that list the tasks whose results are arguments of this call."""
     return msgspec.structs.replace(options or TaskOptions(), inputs=list(call.inputs))
 
 
@@ -197,7 +197,10 @@ def pop_merged(
 
 
 def _follows(data: bytes | SharedBuffer, before: bytes | SharedBuffer) -> bool:
-    """Return whether arguments can be the next item of a slice."""
+    """Return whether a task's pickled arguments can share a message with the previous task's.
+
+    Both must be plain bytes, or lie directly after each other in shared memory.
+    """
     if isinstance(data, bytes) or isinstance(before, bytes):
         return type(data) is type(before)
     return data.holder is before.holder and data.ref.offset == before.ref.offset + before.nbytes

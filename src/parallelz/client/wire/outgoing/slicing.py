@@ -67,7 +67,11 @@ def groups_of(kind: int, sequences: Sequence[Any], start: int) -> Iterable[Itera
 
 
 def calls_as_read(kind: int, calls: Iterable[Call]) -> list[Call]:
-    """Read calls from `calls_of` whose inputs may change their earlier items."""
+    """Return a list of a map's calls, with each item as it was when it was read.
+
+    This is for inputs that change items after yielding them, such as a generator that refills
+    one list.
+    """
     rows = rows_as_read(map(operator.itemgetter(1), calls))
     return [*zip(repeat(kind), rows, repeat(dict[str, object]()))]
 
@@ -81,9 +85,10 @@ def known_count(sequences: Sequence[Any]) -> int:
 
 
 def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | Numbers]:
-    """Yield the first slices of a map, as long as its calls have the same types of numbers.
+    """Yield the start of a map as packed arrays of numbers, which need no pickling.
 
-    With pickles instead, a map of short tasks over tuples takes three times as long.
+    Stop at the first group of items that are not all numbers, or tuples of numbers, of the same
+    types. With pickles instead, a map of short tasks over tuples takes three times as long.
     """
     if kind != PLAIN or not {list, tuple, range}.issuperset(map(type, sequences)):
         return
@@ -184,11 +189,12 @@ class Slicer:
         return bool(self.calls)
 
     def pickled(self) -> Items | None:
-        """Pickle the first of `calls` as one slice; return None if they must be pickled singly.
+        """Pickle calls from the start of `calls` for one message; None if that is not possible.
 
-        They must if one of them needs `payload.dump`, or shares objects with the function. They
-        also must once the map's large items have taken `BYTES_MAX`, because single calls go
-        through `Copies`, which can avoid further copies.
+        The calls must then be pickled one by one. That is so if one of them needs
+        `payload.dump`, or shares objects with the function. It is also so once the map's large
+        items have taken `BYTES_MAX`, because single calls go through `Copies`, which can avoid
+        further copies.
         """
         with inherited.comparing(self._joint.comparison):
             return self._pickled()
@@ -227,7 +233,11 @@ class Slicer:
         return self._joined(items, heads, nbytes)
 
     def _joined(self, items: list[Any], heads: list[bytes], nbytes: int) -> Items:
-        """Return the slice for pickled items; each that is bytes needs its head."""
+        """Combine the pickled items of a map into the content of one message.
+
+        An item that is `bytes` lacks the start of its pickle, which `heads` has. `nbytes` is
+        the total size, from which the size of the next message is chosen.
+        """
         self._bytes_max = min(self._bytes_max + nbytes // 2, SLICE_BYTES_MAX)
         self._fitting_count = self._bytes_max * len(items) // nbytes or 1
         is_tiny = nbytes * TINY_COUNT < len(items) * SLICE_BYTES // 4
@@ -292,7 +302,11 @@ class OpenMap:
 
     @contextlib.contextmanager
     def growing(self, waiting: deque[Unsent]) -> Iterator[deque[Unsent]]:
-        """Yield where to put the messages from `add`, so that they end up in `waiting`."""
+        """Yield the queue into which a block puts the map's messages, so they reach `waiting`.
+
+        Without the GIL, they are held back until the block ends, because the map must not grow
+        while answers can arrive.
+        """
         held: deque[Unsent] = deque()
         try:
             yield waiting if HAS_GIL else held
@@ -304,7 +318,10 @@ class OpenMap:
     def add(
         self, number: int, definition: Definition, part: MessageContent
     ) -> tuple[Submission, Item]:
-        """Expect the tasks of a part, from `number` on. The caller must hold the lock."""
+        """Add the tasks in `part` to the map; return their submission and their message.
+
+        They are numbered from `number` on. The caller must hold the connection's lock.
+        """
         session_id, now_s, options = self._ledger.session_id, self._now_s, self._options
         last = self._growing
         if last is None or last.first_number + last.count != number:

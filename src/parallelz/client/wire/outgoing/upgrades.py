@@ -13,7 +13,11 @@ _listings: dict[str, str] = {}  # by module: what was installed when it was firs
 
 
 def outdated_versions() -> dict[str, str]:
-    """Return the versions that this program runs but that are gone, by distribution."""
+    """Return the versions of imported packages that have since been replaced on disk.
+
+    The keys are the names of the distributions, and the values are the versions that this
+    program still runs.
+    """
     modules = {
         name: vars(module)
         for name, module in sys.modules.copy().items()

@@ -23,7 +23,9 @@ from parallelz.warning_categories import CorrectnessWarning
 
 
 class PackageVersions:
-    """Compares each used package with each environment of engines, whichever is known first.
+    """Warns if a package that a client's calls use has another version on some engine.
+
+    It compares whenever a call uses a new package, or an engine with a new environment joins.
 
     Attributes
     ----------
@@ -115,7 +117,10 @@ class PackageVersions:
                 self.notify(CorrectnessWarning(text))
 
     def _ours_unless(self, package: str, version: str) -> str:
-        """Return the version that this program runs; "" if it has none, or has this one."""
+        """Return this program's version of a package if it differs from an engine's `version`.
+
+        Return "" if they agree, or if this program lacks the package.
+        """
         from parallelz.serialize.fingerprints.environment import differs_from_ours, our_version
 
         if (running := self._outdated.get(package)) is None:

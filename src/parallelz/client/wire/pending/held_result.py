@@ -13,9 +13,10 @@ from parallelz.protocol.held import ValueBytes, first_marker, marker_in
 
 
 class HeldResult(Sequence[Buffer]):
-    """The payload of a result whose bytes may not be here. Its hosts hold it while this lives.
+    """A large result whose data may still be on other hosts, which keep it while this lives.
 
-    An `Answer` has it as its buffers, which are the markers.
+    It takes the place of the buffers in an `Answer`. Its items are markers, which are
+    placeholders for the real buffers.
 
     Attributes
     ----------
@@ -60,7 +61,7 @@ class HeldResult(Sequence[Buffer]):
         self.key, self.nbytes = ("", 0) if marker is None else marker[:2]
 
     def take(self, block: memoryview) -> None:
-        """Store the copy."""
+        """Store the result's data, which has been copied here from another host."""
         self.bytes = ValueBytes([block])
 
     @property

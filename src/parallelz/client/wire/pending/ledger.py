@@ -160,7 +160,10 @@ class Ledger:
         self.sweep_count = 2 * len(self.remembered) + REMEMBERED_SLACK
 
     def borrow(self, submission: Submission, index: int = 0) -> None:
-        """Provide a result while it is referenced, even if it is purged or another client's."""
+        """Let other tasks take a task's result as an argument, for as long as it is alive.
+
+        This works even if the result was purged, or belongs to another client.
+        """
         self._borrowed[submission.task_id(index)] = submission
 
     def forget(self, submission: Submission) -> None:
@@ -231,7 +234,7 @@ class Ledger:
         self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
 
     def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
-        """Store the end of a task, if it is awaited."""
+        """Store the result or error of a finished task, if the client is waiting for it."""
         number = int(ended.task_id[self._prefix_length :])
         is_awaited = self._take(number, Answer.of(ended, buffers, time.time()))
         if is_awaited and ended.status == "error":
@@ -249,7 +252,7 @@ class Ledger:
         return True
 
     def end_batch(self, ended: BatchEnded, frames: Sequence[Buffer] = ()) -> None:
-        """Store the ends of tasks, as far as they are awaited."""
+        """Store the results of several finished tasks from one message, if they are awaited."""
         now_s = time.time()
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
         if ended.status == "aborted":
@@ -338,7 +341,7 @@ class Ledger:
 
 
 def _pending_count(submission: Submission, numbers: Sequence[int]) -> int:
-    """Return how many of the first numbers are consecutive, and pending in a map."""
+    """Return how many task numbers at the start are consecutive and still unfinished."""
     assert submission.several is not None
     count, first = len(numbers), numbers[0]
     if not isinstance(numbers, range):

@@ -18,7 +18,10 @@ KEPT_LENGTH_MAX = 2 * STREAM_LENGTH_MAX  # two updates may arrive before a reade
 
 
 class StreamText(msgspec.Struct, frozen=True):
-    """The known parts of a stream, each with its position. Text between them is missing."""
+    """What has arrived of a task's stdout or stderr: pieces of text with their positions.
+
+    Text between the pieces is missing.
+    """
 
     parts: tuple[tuple[int, str], ...] = ((0, ""),)
 
@@ -29,7 +32,10 @@ class StreamText(msgspec.Struct, frozen=True):
         return start + len(text)
 
     def extended(self, text: str, end: int) -> StreamText:
-        """Return a stream that also has the text up to `end`, and lacks the oldest text."""
+        """Return a copy with `text` added, which ends at the position `end` of the stream.
+
+        The oldest text is dropped if the total would exceed `KEPT_LENGTH_MAX`.
+        """
         if end <= self.length:
             return self
         parts = [*self.parts]
@@ -96,7 +102,10 @@ class LiveTask(msgspec.Struct):
         self.data = [*self.data, *message.data]
 
     def finish(self) -> None:
-        """Keep lines that can no longer change, because the engine has died."""
+        """Append the unfinished lines, such as progress bars, to the task's stdout and stderr.
+
+        Call this when the engine has died, so that they can no longer change.
+        """
         stdout, stderr = self.changing
         self.changing = ("", "")
         self.stdout = self.stdout.extended(stdout, self.stdout.length + len(stdout))
@@ -104,9 +113,9 @@ class LiveTask(msgspec.Struct):
 
 
 def published(parts: list[Published]) -> dict[str, object] | SerializationError:
-    """Return all published data, with the latest value of each name.
+    """Return all data that a task has published, with the latest value of each name.
 
-    If that cannot be unpickled, raise an error that says why.
+    If it cannot be unpickled, return a SerializationError that says why.
     """
     data: dict[str, object] = {}
     for part in parts:

@@ -40,7 +40,7 @@ _counts: dict[tuple[str, ...], int] = {}  # dropped results by kind of failure
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The end of one task. Its result stays pickled until a thread needs it.
+    """How one task has ended, with its result or error, which stays pickled until it is read.
 
     Attributes
     ----------
@@ -91,7 +91,7 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 
 
 class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
-    """The ends of consecutive tasks of a map that succeeded without output.
+    """The results of consecutive tasks of a map that have all succeeded without output.
 
     Attributes
     ----------
@@ -140,9 +140,10 @@ class Answers(Sequence[Answer | None]):
 
 
 class Hold:
-    """Keeps the result of one task while it lives; with the index None, those of all tasks.
+    """Keeps one task's result in memory for as long as this object lives.
 
-    A map that has been split frees each large result when its last hold is deleted.
+    With the index None, it keeps the results of all tasks of the submission. After `split`, a
+    map frees each large result when the last `Hold` for it is deleted.
     """
 
     __slots__ = ("_tokens", "index", "submission")
@@ -227,7 +228,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     argument_bytes: int = 0
 
     def with_tasks(self, count: int) -> Submission:
-        """Return this submission after giving it another number of tasks than one."""
+        """Make this a submission of `count` unfinished tasks instead of one, and return it."""
         self.several = [None] * count
         self.unsliced, self.holds = [], {}
         self.pending_count = count
@@ -264,19 +265,22 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
                 yield index, answer
 
     def notable_indices(self, start: int) -> list[int]:
-        """Return the indices of the same, in order of arrival, without the first `start`."""
+        """Return the indices of the finished tasks that may have output or errors.
+
+        They are in order of arrival, and the first `start` of them are left out.
+        """
         if self.unsliced is not None:
             return self.unsliced[start:]
         return [] if start or self.answer is None else [0]
 
     @property
     def answers(self) -> Sequence[Answer | None]:
-        """One per task. None: the task has not ended."""
+        """The answer of each task, or None for a task that has not ended."""
         return (self.answer,) if self.several is None else Answers(self.several)
 
     @property
     def count(self) -> int:
-        """How many tasks it has."""
+        """How many tasks this submission has."""
         return 1 if self.several is None else len(self.several)
 
     def track_buffers(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
@@ -364,9 +368,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self._notify_watchers(*indices)
 
     def free(self, indices: Iterable[int], *, is_read: bool = False) -> None:
-        """Drop the large ones of these results that nobody holds, if the map was split.
+        """Free the large results at these indices, if nothing can read them any more.
 
-        `is_read`: or if its only reader has unpickled them.
+        That is so if the map was split into single results, and the program has dropped those.
+        With `is_read`, it is also so without a split, because the map's only reader has
+        unpickled them.
         """
         holds, several = self.holds, self.several
         if holds is None or several is None or holds.get(None, [] if is_read else None) != []:
@@ -374,7 +380,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         self.drop(itertools.filterfalse(holds.get, indices))
 
     def drop_slice(self, answer: SliceAnswer) -> None:
-        """Drop all results of a slice, also small ones."""
+        """Free the pickled results of all tasks that arrived in one answer, even small ones."""
         assert self.several is not None
         count = answer.end - answer.first
         emptied = msgspec.structs.replace(answer, items=[FREED] * count)
@@ -416,7 +422,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self.watchers = None  # they may refer to this object
 
     def _release_inputs(self, index: int, status: str) -> None:
-        """Keep only the failed inputs of an impossible task, because it raises their errors."""
+        """Let go of the results that a finished task had as arguments.
+
+        If the task could not run because some of those had failed, keep these, because the task
+        raises their errors.
+        """
         assert self.inputs is not None
         if status == "impossible" and (failed := self.failed_inputs(index)):
             self.inputs[index] = failed
@@ -477,7 +487,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             watchers.append(watcher)
 
     def unwatch(self, watcher: Callable[[int], None]) -> None:
-        """Forget a watcher. Programs may wait for a moment, again and again, for days."""
+        """Remove a callback that `watch` has added.
+
+        Otherwise callbacks would pile up in a program that waits briefly, again and again, for
+        days.
+        """
         with contextlib.suppress(ValueError):
             (self.watchers or []).remove(watcher)
 
@@ -486,10 +500,10 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
 
 class UnretrievedFailures(msgspec.Struct):
-    """The failures of a call, which are logged when it is deleted, unless they were seen.
+    """Logs a call's failures when its result is deleted, unless the program has seen them.
 
-    The rest is logged when the program exits. Only calls with a failure have such an object, so
-    all others cost nothing.
+    Those of results that still exist are logged when the program exits. Only a call with a
+    failure has such an object, so all others cost nothing.
     """
 
     name: str
