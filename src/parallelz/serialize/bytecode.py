@@ -89,7 +89,10 @@ CHANGING_METHODS = frozenset[str]().union(
 
 
 class Facts(NamedTuple):
-    """What code does, including the functions and classes inside it."""
+    """What a scan of compiled code finds: the names that it reads, assigns and imports.
+
+    Most fields include the functions and classes that are defined inside the code.
+    """
 
     global_names: tuple[str, ...]  # that it reads, in order of use
     needed_names: frozenset[str]  # the same, without those that only lazy annotations read
@@ -118,7 +121,7 @@ def instructions(code: CodeType) -> list[dis.Instruction]:
 
 
 def operations(code: CodeType) -> Iterator[tuple[str, int | None]]:
-    """Yield only the name and argument of each of the `instructions`, many times faster."""
+    """Yield the name and argument of each instruction, much faster than `dis` does."""
     data, high = code.co_code, 0
     for opcode, low in zip(data[::2], data[1::2], strict=True):
         if opcode == dis.EXTENDED_ARG:
@@ -135,7 +138,7 @@ def is_annotation(code: CodeType) -> bool:
 
 @functools.lru_cache(maxsize=4096)
 def facts_of(code: CodeType) -> Facts:
-    """Return what the code of a function, a module or a cell does."""
+    """Return the names that compiled code reads, assigns and imports, and the like."""
     steps = instructions(code)
     keywords = _keywords(code, steps)
     inner = [facts_of(each) for each in code.co_consts if isinstance(each, CodeType)]
@@ -262,7 +265,11 @@ def _is_part(step: dis.Instruction) -> bool:
 def _is_target(
     steps: Sequence[dis.Instruction], place: int, keywords: Mapping[int, tuple[str, ...]]
 ) -> bool:
-    """Return whether the value that an instruction loads, or a part of it, is then changed."""
+    """Return whether the code goes on to change the value that ``steps[place]`` loads.
+
+    That is so for ``x`` in ``x[a] = 1``, ``x.a.append(1)`` and ``f(out=x)``. `keywords` has the
+    keyword names of each call, by the offset of the instruction that loads them.
+    """
     above = 0  # how many values lie above it on the stack
     following = steps[place + 1 : place + _TARGET_STEPS_MAX]
     for step, after in pairwise(following):

@@ -87,7 +87,10 @@ def describe(
 
 
 def take_earlier_values(error: BaseException) -> list[object]:
-    """Remove and return the results that a chunk had before this error, if they were sent."""
+    """Detach from an error the results of the items before the failed one in its chunk.
+
+    Return them, or [] if the worker has sent none.
+    """
     values = vars(error).pop(_EARLIER, None)
     return values if type(values) is list else []
 
@@ -155,7 +158,11 @@ class FailedItem(NamedTuple):
         skip_frames_of: Collection[str] = (),
         earlier_values: list[object] | None = None,
     ) -> FailedItem:
-        """Describe an exception in one object that can be pickled; see `describe`."""
+        """Pack an exception into an object that can be pickled, and raised again later.
+
+        The traceback omits its outer frames in files that begin with one of `skip_frames_of`.
+        `earlier_values` are the results that the chunk had before the error.
+        """
         info, pickled = describe(error, skip_frames_of, earlier_values)
         if pickled is not None:
             pickled = Payload(
@@ -164,7 +171,10 @@ class FailedItem(NamedTuple):
         return cls(info, pickled)
 
     def rebuild(self, engine: EngineId, **where: Any) -> RemoteError | TaskAborted:  # noqa: ANN401
-        """Return the exception; see the function `rebuild`."""
+        """Recreate the exception that was raised on `engine`, for the client to raise.
+
+        `where` may give the ``method``, ``host`` and ``pid`` that the error shows.
+        """
         data, frames = self.payload or (b"", ())
         return rebuild(self.error, data, frames, engine, **where)
 
@@ -180,7 +190,10 @@ def _trim(report: traceback.TracebackException, skipped: tuple[str, ...]) -> Non
 
 
 def add_read_only_hint(error: BaseException) -> bool:
-    """Add a note if an array was read-only; return whether a note was added."""
+    """If an error comes from writing to a read-only array, add a note that advises a copy.
+
+    Return whether a note was added.
+    """
     text = text_of(error)
     is_one = isinstance(error, ValueError) and "read-only" in text
     is_one = is_one or ("readonly array(" in text and _NUMBA_REFUSES.search(text) is not None)
@@ -223,7 +236,7 @@ def _chained_state(error: BaseException, seen: set[int]) -> ExceptionState:
 
 
 def _with_named_errno(state: ExceptionState) -> ExceptionState:
-    """Let `errno` arrive as the receiver's number."""
+    """Return an exception's state with its `errno` by name, because systems' numbers differ."""
     number = state.attributes.get("errno")
     if state.original not in OS_ERRORS or not is_errno(number):
         return state

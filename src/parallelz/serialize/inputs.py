@@ -38,7 +38,7 @@ class TaskInput:
 
 
 class _Inputs:
-    """The inputs of the task whose arguments are being unpickled."""
+    """The results of other tasks that a task has among its arguments, unpickled on demand."""
 
     def __init__(self, pickled: Sequence[PickledInput]) -> None:
         self._pickled = pickled
@@ -72,7 +72,10 @@ _current = _Inputs(())
 
 @contextlib.contextmanager
 def providing(pickled: Sequence[PickledInput]) -> Iterator[None]:
-    """Make these inputs available to `take` in the block; each is unpickled at most once."""
+    """Provide other tasks' pickled results while a block unpickles a task's arguments.
+
+    `take` puts them in place of their placeholders, and unpickles each at most once.
+    """
     global _current  # pickle cannot pass an argument to `take`
     before, _current = _current, _Inputs(pickled)
     try:
@@ -82,7 +85,10 @@ def providing(pickled: Sequence[PickledInput]) -> Iterator[None]:
 
 
 def take(first: int, count: int, how: How) -> object:
-    """Return the value of a `TaskInput`. Pickle calls this function.
+    """Return the results of other tasks that a `TaskInput` placeholder stands for.
+
+    Pickle calls this function. It takes `count` of the task's inputs, from index `first` on.
+    `how` says whether they become one value, a list, or one list joined from several chunks.
 
     Raises
     ------

@@ -15,7 +15,10 @@ from parallelz.serialize.reducers.table import MAIN_MODULES
 
 
 def goes_by_value(module_name: str | None) -> bool:
-    """Return whether the user has registered this module or its package to go by value."""
+    """Return whether a module or its package is registered to be pickled by value.
+
+    Users do that with ``cloudpickle.register_pickle_by_value``.
+    """
     registered = list_registry_pickle_by_value()
     if not registered or module_name is None:
         return False
@@ -63,6 +66,9 @@ def submodules_of(module: ModuleType, code: CodeType) -> list[str]:
 
 @functools.lru_cache(maxsize=256)
 def _inside_package(package: str, _count: int, _last: str) -> tuple[str, ...]:
-    """Return the imported modules in a package; the other arguments change with each import."""
+    """Return the names of the imported modules in a package.
+
+    `_count` and `_last` describe `sys.modules`, and only make the cache miss after an import.
+    """
     prefix = package + "."
     return tuple(name for name in list(sys.modules) if name.startswith(prefix))

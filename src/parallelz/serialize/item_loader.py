@@ -1,4 +1,7 @@
-"""Unpickles the items of a slice, with their classes once; see `item_pickler`."""
+"""Unpickles the calls or results in a slice of tasks, loading their classes only once.
+
+`item_pickler` describes the format.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ Loaded = tuple[object, ...] | list[Any] | None
 
 
 def all_bytes(items: Items) -> list[bytes] | None:
-    """Return the items as a list if all of them could be in a message."""
+    """Return a slice's pickles as a list of bytes; None if one needs a frame of its own."""
     if isinstance(items, Pickles) and items.nbytes >= len(items) * INLINE_BYTES_MAX:
         return None  # without a copy of them
     each = [*items]
@@ -51,12 +54,15 @@ def all_bytes(items: Items) -> list[bytes] | None:
 
 
 def are_plain(items: Sequence[bytes]) -> bool:
-    """Return whether all items are marked as having only built-in types."""
+    """Return whether all these pickles are marked as containing only built-in types."""
     return _all_begin_with(PLAIN_START, items)
 
 
 def load_items(items: Sequence[bytes], head: bytes = b"") -> list[Any]:
-    """Unpickle items that are no frames, as `payload.load` would do for each with the head."""
+    """Unpickle many small pickles, with the same values as `payload.load` gives for each.
+
+    `head` is their common start, which has their classes, and belongs in front of each.
+    """
     start, first = _alike(items)
     values = [payload.load(head + each) for each in items[:first]]
     if first < len(items):
@@ -67,7 +73,7 @@ def load_items(items: Sequence[bytes], head: bytes = b"") -> list[Any]:
 
 
 def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
-    """Unpickle items that all begin with `start`."""
+    """Unpickle many pickles that all begin with `start`, and belong behind `head`."""
     whole = head + start
     if _is_worth_joining(whole, items):
         bodies = map(itemgetter(slice(len(start), -len(pickle.STOP))), items)
@@ -102,7 +108,11 @@ def _groups(items: Items, first: int, count: int) -> Iterator[Items]:
 
 
 def number_arguments(items: Numbers | RangeCalls) -> tuple[Iterator[Any], bool]:
-    """Return the only argument of each call and True, or its arguments and False."""
+    """Return an iterator over the arguments of calls that have only numbers, and a flag.
+
+    If the flag is True, each element is the only argument of a call. If it is False, each is a
+    tuple of arguments.
+    """
     if isinstance(items, RangeCalls):
         return iter(items.numbers), True
     if len(items.codes) == 1 and items.shape == "arguments":
@@ -136,7 +146,10 @@ def _calls(group: Items) -> Iterable[Loaded]:
 
 
 def _loaded_ahead(group: Items) -> list[Loaded]:
-    """Return the first of some large calls, as far as no task could see them being loaded."""
+    """Unpickle the leading calls of a group, up to the first that could run the user's code.
+
+    Such code must wait for the turn of its task. Return [] if unpickling fails.
+    """
     parts = starmap(payload.pickle_in, map(payload_of, group))
     try:
         calls = payload.load_together([*takewhile(lambda part: _is_inert(part[0]), parts)])
@@ -147,7 +160,7 @@ def _loaded_ahead(group: Items) -> list[Loaded]:
 
 
 def _call_in(item: Buffer) -> object:
-    """Unpickle a call of any size; None if it may have a `Reference`."""
+    """Unpickle one call, or return None if it may contain a `Reference`."""
     pickled, buffers = payload.pickle_in(*payload_of(item))
     if not _is_inert(pickled) and may_mention_reference(bytes(pickled)):
         return None
@@ -155,7 +168,11 @@ def _call_in(item: Buffer) -> object:
 
 
 def _is_inert(pickled: Frame) -> bool:
-    """Return whether an item names nothing but what `_names_only_libraries` allows."""
+    """Return whether a pickle is harmless to load before the turn of its task.
+
+    That is so if it has only built-in types and the data types of known libraries, such as
+    numpy.
+    """
     prefix = prefix_in(bytes(pickled[:_PREFIX_BYTES_MAX]))
     rest = bytes(pickled[len(prefix) : len(prefix) + len(OTHER_START) + 1])
     is_complete = rest.startswith(PLAIN_START) or (prefix and not rest.endswith(pickle.PROTO))
@@ -164,12 +181,18 @@ def _is_inert(pickled: Frame) -> bool:
 
 @functools.lru_cache(maxsize=64)
 def _names_only_libraries(prefix: bytes) -> bool:
-    """Return whether loading items with only this code has no effect that a task could see."""
+    """Return whether a pickle's prefix names only classes of known libraries, like numpy.
+
+    Loading objects of these runs none of the user's code, so no task could notice it.
+    """
     return not prefix or len(_LIBRARY_NAME.sub(b"", prefix)) == len(prefix_of(()))
 
 
 def _each_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
-    """Return an iterator that unpickles each item when it is asked for."""
+    """Return an iterator that unpickles each item when it is asked for.
+
+    All `items` begin with `start`, and belong behind `head`, which has their classes.
+    """
     loaded: Iterator[Any] = map(pickle.loads, map(head.__add__, items))
     whole, holders = head + start, 0
     if items and _is_worth_joining(whole, items):
@@ -182,7 +205,11 @@ def _each_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> Iterator[A
 
 
 def _until_failure(calls: Iterator[Any], count: int) -> Iterator[Loaded]:
-    """Yield `count` calls; None from the first failure on."""
+    """Yield `count` calls from an iterator that unpickles them; after an error, only None.
+
+    The caller unpickles each such call again itself, so that the error counts for the right
+    task.
+    """
     try:
         for call in calls:
             yield call and ([*call] if call[0] != PLAIN or call[2] else call[1])
@@ -193,9 +220,10 @@ def _until_failure(calls: Iterator[Any], count: int) -> Iterator[Loaded]:
 
 
 def _alike(items: Sequence[bytes]) -> tuple[bytes, int]:
-    """Return what the last items begin with, and the place of the first of these.
+    """Return the common start of the last pickles, and the index from which all have it.
 
-    With their head, that start names all their classes, so nobody has to search the rest.
+    The index is ``len(items)`` if there is none. Together with the slice's head, that start
+    names all their classes, so the rest of these pickles need not be searched for code.
     """
     start = prefix_in(items[-1]) + PLAIN_START
     # The first ones were pickled before the prefix was complete.
@@ -204,7 +232,11 @@ def _alike(items: Sequence[bytes]) -> tuple[bytes, int]:
 
 
 def _is_worth_joining(start: bytes, items: Sequence[bytes]) -> bool:
-    """Return whether to load items as one pickle, which halves a map over small objects."""
+    """Return whether these pickles are small enough to load faster as one joined pickle.
+
+    `start` is their common beginning, which is then loaded only once. That halves the time of a
+    map over small objects.
+    """
     return len(items[-1]) <= SMALL_BYTES_MAX + _PREFIX_COST * len(start)
 
 

@@ -137,7 +137,11 @@ def dump_flat(
 def _dump_objects(
     calls: Sequence[Call], objects: list[Any], places: dict[type, int], watched: Set[int]
 ) -> list[bytes] | None:
-    """Do `dump_flat` for calls with one ordinary object each; see `ItemPickler.places_of`."""
+    """Pickle calls whose only argument is an ordinary object with simple attributes.
+
+    `objects` are these arguments, and `places` has the index of each class in pickle's memo.
+    Return None if an object does not qualify, is too large, or has its id in `watched`.
+    """
     states: list[Any] = [*map(vars, objects)]
     if set(map(type, states)) != {dict} or not all(states):  # pickle sets no empty state
         return None
@@ -199,7 +203,7 @@ class ItemPickler:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all decisions, because classes and modules may have changed."""
+        """Forget how each type is pickled, because classes and modules may have changed."""
         self._discard_written()
         self._rules = _Rules()
         self.classes = self._rules.classes
@@ -217,7 +221,11 @@ class ItemPickler:
         self.head = b""
 
     def dump(self, item: object) -> Pickled | None:
-        """Return an item of a slice, or None if it cannot be one. Arrays are not copied."""
+        """Pickle one call or result of a slice; return None if it needs `payload.dump`.
+
+        That is so if it is too large, or has code that cannot be imported. Arrays are not
+        copied.
+        """
         if type(item) is self._number_type:
             return self._number_start + self._pack_number(item) + _NUMBER_END
         if type(item) is self._object_type and (made := self._dump_object(item)):
@@ -246,12 +254,20 @@ class ItemPickler:
             return self._dump_as_large(item) if self._is_for_small else None
 
     def reducers_for(self, types: set[type]) -> dict[type, Any]:
-        """Return how `dump_flat` can pickle these types behind `head`; empty if it cannot."""
+        """Return the reducers with which `dump_flat` can pickle objects of these types.
+
+        They exist for numpy's numbers and small arrays. The dict is empty if any type lacks
+        one, or if `head` does not yet have all classes that were met.
+        """
         table = {kind: _FLAT_REDUCERS.get(self._rules.types.get(kind)) for kind in types}
         return table if self._is_settled and None not in table.values() else {}
 
     def memo_for(self, values: list[Any], table: dict[type, Any]) -> dict[int, Any] | None:
-        """Return the memo behind `head`; None if a value is watched, or is no plain array."""
+        """Return the pickle memo with which `dump_flat` can refer to the classes in `head`.
+
+        `table` is from `reducers_for`. Return None if an array among `values` is watched,
+        occurs twice, or is not small and numeric.
+        """
         arrays: list[Array] = []
         if (kind := array_type()) in table:
             arrays = [each for each in values if type(each) is kind]
@@ -262,7 +278,11 @@ class ItemPickler:
         return self._memo if self.watched.isdisjoint(map(id, arrays)) else None
 
     def places_of(self, types: set[type]) -> dict[type, int]:
-        """Return where these classes are in the memo; empty unless all are ordinary."""
+        """Return the index of each of these classes in pickle's memo, as `head` fills it.
+
+        The dict is empty unless all are there, and pickle saves only their objects'
+        ``__dict__``.
+        """
         memo, rules = self._memo, self._rules
         are_known = self._is_settled and memo.keys() >= {*map(id, types)}
         are_ordinary = {*map(rules.types.get, types)} == {_reduce_ordinary}
@@ -270,11 +290,14 @@ class ItemPickler:
 
     @property
     def _is_settled(self) -> bool:
-        """Whether `head` has the prefix for the memo."""
+        """Whether `head` has all classes and functions that the pickles so far refer to."""
         return self._settled_count == len(self._rules.code)
 
     def _dump_object(self, obj: object) -> bytes | None:
-        """Return a result of `_object_type` if it is small, and its attributes are simple."""
+        """Pickle a result quickly from its ``__dict__``; its class must be `_object_type`.
+
+        Return None if it is large, or has attributes other than numbers, strings and None.
+        """
         state, parts = obj.__dict__, self._parts
         try:
             for value in state.values():
@@ -291,7 +314,10 @@ class ItemPickler:
         return None
 
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
-        """Return the item for a pickle that has just been written, and update `head`."""
+        """Turn `stream`, the fresh pickle of `item`, into its final form; update `head`.
+
+        Return None if it is too large for a slice.
+        """
         rules, is_small = self._rules, self._is_for_small
         is_known = 0 < len(rules.code) == len(self._memo)
         if rules.has_objects and not is_known:
@@ -320,7 +346,7 @@ class ItemPickler:
         return made
 
     def _prepare_numbers(self, kind: type) -> None:
-        """Let `dump` write results of this type directly, if it is one of `_NUMBERS`."""
+        """Enable the shortcut of `dump` for results of this type, if it is a numpy number."""
         if not self._is_for_small:  # the head has no prefix; until then, that only grows
             self._number_type = None
         elif self._has_head and self._is_settled and id(kind) in self._memo:
@@ -353,7 +379,7 @@ class ItemPickler:
         self._rules.item = None
 
     def _dump_as_large(self, item: object) -> Pickled | None:
-        """Use protocol 5 from now on, because only that has buffers."""
+        """Pickle an item with protocol 5, which has buffers, and keep that for later items."""
         self._is_for_small, self._settled_count = False, -1
         if self._file is None:  # it refuses to grow, so that no item is copied in vain
             self._file = private_memory(ITEM_BYTES_MAX)
@@ -370,7 +396,11 @@ class ItemPickler:
 
 
 class _Rules:
-    """Refers to the classes of the program by their digests, and refuses its other code."""
+    """Decides how `ItemPickler` reduces each object, and remembers that for each type.
+
+    The program's classes are named by their digests. Other code that cannot be imported raises
+    an error, so that the caller uses `payload.dump` instead.
+    """
 
     def __init__(self) -> None:
         self.item: Any = None  # which is being pickled
@@ -395,7 +425,7 @@ class _Rules:
         return pickler
 
     def without_memo(self, code: object) -> bytes:
-        """Pickle a class or function for a prefix."""
+        """Pickle a class or function without using pickle's memo, as a prefix requires."""
         file = io.BytesIO()
         pickler = self.pickler(file, PLAIN_PROTOCOL)
         pickler.fast = True
@@ -446,7 +476,11 @@ def _simple_types() -> frozenset[type]:
 
 
 def _reducer_for(kind: type) -> object:
-    """Return the reducer for objects of a type, `_CODE`, or None if they have their own."""
+    """Return the function that reduces objects of a type for pickling.
+
+    Return the marker `_CODE` for functions and classes, and None if the objects' own
+    ``__reduce_ex__`` applies.
+    """
     if kind is FunctionType or issubclass(kind, type):
         return _CODE
     if kind is imported_class("numpy", "memmap"):  # the caller decides whether they are copied

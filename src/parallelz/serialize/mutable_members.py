@@ -41,7 +41,10 @@ _CONSTANT_CLASSES = {
 
 
 def objects_read_by(pickler: pickle.Pickler) -> list[object]:
-    """Return the objects in a pickler's memo, in any order, and a few that are no members."""
+    """Return the objects that a pickler has pickled, from its memo and in any order.
+
+    The list may also have a few immutable objects that belong to the pickler itself.
+    """
     if _is_memo_traversed():  # 20 times as fast as `memo.copy()`, which takes two pickles' time
         return _referents_of_memo(pickler.memo)
     return list(map(operator.itemgetter(1), pickler.memo.copy().values()))
@@ -72,7 +75,10 @@ def of_classes(objects: Sequence[object], is_wanted: Callable[[type], object]) -
 
 
 def members_in(objects: Sequence[object]) -> Members:
-    """Return the members among the objects that a pickler has read."""
+    """Return, by id, the mutable ones among the objects that a pickler has read.
+
+    Parts of objects that count as constants, such as a pandas Index, are left out.
+    """
     objects = of_classes(objects, lambda kind: is_mutable(kind) or _is_constant(kind))
     waiting = of_classes(objects, _is_constant)
     members = by_id(of_classes(objects, is_mutable) if waiting else objects)
@@ -87,13 +93,16 @@ def members_in(objects: Sequence[object]) -> Members:
 
 
 def overlap(one: Members, other: Members) -> bool:
-    """Return whether two values have a member in common that a copy would separate."""
+    """Return whether two values share a mutable object, given such objects of each by id.
+
+    An object that is pickled by name does not count, because copies would still share it.
+    """
     return any(by_name(one[key]) is None for key in one.keys() & other.keys())
 
 
 @lru_cache(maxsize=256)
 def is_mutable(kind: type) -> bool:
-    """Return whether a task may change objects of a class, apart from compiling them."""
+    """Return whether a task may change objects of a class; a JIT compilation is no change."""
     if not kind.__dictoffset__ and kind.__hash__ not in (None, object.__hash__):  # type: ignore[comparison-overlap]
         return False  # its hash comes from its content, as that of a string or a date does
     is_callable = any("__call__" in vars(base) for base in kind.__mro__)

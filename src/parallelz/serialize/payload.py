@@ -251,7 +251,7 @@ def dump_simple_call(call: Call) -> bytes | None:
 
 
 def dump_small(obj: object) -> bytes | None:
-    """Pickle a number or a short text as the items of a slice are; return None for others.
+    """Pickle a number or a short string in a slice's format; return None for other objects.
 
     Cached results only become a compact slice again if all of them have this form.
     """
@@ -264,7 +264,10 @@ def dump_small(obj: object) -> bytes | None:
 
 
 def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) -> object:
-    """Unpickle an object. Bare arrays are read-only, and arrays inside other objects writable.
+    """Unpickle an object from the data and frames of a payload.
+
+    A *bare* array, which stands alone or only in lists, tuples and dicts, arrives read-only. An
+    array inside any other object is writable.
 
     Parameters
     ----------
@@ -280,13 +283,16 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
 
 
 def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
-    """Unpickle what `pickle_in` has returned."""
+    """Unpickle a pickle with its out-of-band buffers, as `pickle_in` has returned them."""
     loaded = _unpickled(pickled, buffers)
     return with_fixed_arrays(loaded) if _may_have_writable(pickled, buffers) else loaded
 
 
 def load_together(parts: Sequence[tuple[Frame, list[memoryview]]]) -> list[Any]:
-    """Do `load_parts` for many, step by step, so that its code stays in the CPU cache."""
+    """Unpickle many pairs of a pickle and its buffers, as `load_parts` does for one.
+
+    Each step runs for all of them before the next, so that its code stays in the CPU cache.
+    """
     loaded = [_unpickled(*each) for each in parts]
     unsure = [place for place, each in enumerate(parts) if _may_have_writable(*each)]
     if has_bare_array([loaded[place] for place in unsure], is_writable=True):
@@ -304,7 +310,10 @@ def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:
 
 
 def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
-    """Unpickle an item; if that fails, again without the code that only other items need."""
+    """Unpickle; if an import fails, retry without the classes that only other items need.
+
+    The pickles of a slice share a prefix, which names the classes of all its items.
+    """
     try:
         if len(pickled) < INLINE_BYTES_MAX:
             return unpickle.get()(pickled, buffers=buffers)
@@ -322,7 +331,10 @@ def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
 def pickle_in(
     data: bytes, frames: Sequence[Buffer], *, are_ours: bool = False
 ) -> tuple[Frame, list[memoryview]]:
-    """Return the pickle in a payload, and its buffers; see `load`."""
+    """Split a payload into its pickle and its out-of-band buffers, without unpickling.
+
+    `are_ours` says that nobody else will read the frames, so writable buffers need no copy.
+    """
     if (
         not data
         and len(frames) == 1
@@ -346,7 +358,10 @@ def _take_apart(
     frames: Sequence[Buffer],
     are_ours: bool,  # noqa: FBT001
 ) -> tuple[memoryview, list[memoryview]]:
-    """Split a block into the pickle and its buffers."""
+    """Split a block (a header, small buffers and a pickle) into the pickle and all buffers.
+
+    The large buffers come from `frames`. With `are_ours`, writable ones are not copied.
+    """
     (count,) = struct.unpack_from("<I", block, 4)
     lengths = struct.unpack_from(f"<{count}Q", block, 8)
     has_frames = frames or any(map(_LARGE.__and__, lengths))
@@ -368,7 +383,11 @@ def _take_apart(
 def _views_of(
     frames: Sequence[Buffer], lengths: Sequence[int], *, are_ours: bool
 ) -> list[memoryview]:
-    """Return the buffers of a block that are frames."""
+    """Return memoryviews of a payload's large buffers, which have travelled as `frames`.
+
+    `lengths` come from the block's header, and flag the buffers that must be writable. Those
+    get their own memory, unless `are_ours` says that nobody else reads the frames.
+    """
     marked = list(zip((length for length in lengths if length & _LARGE), frames, strict=True))
     own = iter(own_views_of([f for n, f in marked if n & _CHANGEABLE], are_ours=are_ours))
     return [next(own) if n & _CHANGEABLE else view_of(f) for n, f in marked]
@@ -377,20 +396,29 @@ def _views_of(
 def block_of(
     stream: bytes, buffers: Sequence[pickle.PickleBuffer], bytes_max: int
 ) -> list[Frame] | None:
-    """Return the parts of a block with all buffers, or None if it may exceed `bytes_max`."""
+    """Return a header, the buffers and the pickle `stream` as pieces of one block of bytes.
+
+    Return None if that block may exceed `bytes_max`.
+    """
     views = [buffer.raw() for buffer in buffers]
     nbytes = len(stream) + sum(view.nbytes + 2 * _ALIGNMENT for view in views)
     return _block(stream, views, bytes_max) if nbytes <= bytes_max else None
 
 
 def as_item(payload: Payload) -> list[Frame]:
-    """Return the parts of one item of a slice that has all of a payload, without a copy."""
+    """Return pieces that, joined, hold a whole payload as one item of a slice.
+
+    Its large buffers are not copied.
+    """
     pickled, views = pickle_in(*payload, are_ours=True)
     return _block(pickled, views, _LARGE) if views else [pickled]
 
 
 def _block(stream: Frame, views: Sequence[memoryview], large_bytes: int) -> list[Frame]:
-    """Return the parts of a block with the buffers that are smaller than `large_bytes`."""
+    """Return the pieces of a block: a header, the small buffers, and the pickle `stream`.
+
+    Buffers of `large_bytes` or more are only marked in the header, and travel as frames.
+    """
     lengths = [
         (view.nbytes if view.nbytes < large_bytes else _LARGE)
         | (0 if view.readonly else _CHANGEABLE)
@@ -421,7 +449,11 @@ def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
 
 
 def by_value_markers() -> Sequence[bytes]:
-    """Return the names of modules whose objects must be sent by value, as pickles have them."""
+    """Return byte strings that show that a plain pickle names code which engines lack.
+
+    They are mainly names of modules, such as ``__main__``. Such an object is pickled again by
+    value.
+    """
     registered = list_registry_pickle_by_value()
     return (
         (*_MAIN_MARKS, *(name.encode() for name in registered)) if registered else _MAIN_MARKS
@@ -488,7 +520,11 @@ def _dump_by_value(
 
 
 def members_of_classes(classes: Iterable[int]) -> set[int]:
-    """Return the ids of objects that must be pickled together with the classes of these ids."""
+    """Return the ids of the mutable objects that classes refer to, given the classes' ids.
+
+    Data that contains such an object must be in one pickle with the class, or they would arrive
+    as two separate copies.
+    """
     return _classes.members_of(classes)
 
 
@@ -592,7 +628,10 @@ def _survey_inside(container: Any, depth: int, simple: Set[type]) -> int:  # noq
 
 
 def is_bare(obj: object, simple: Set[type] = SIMPLE_TYPES) -> bool:
-    """Return whether all arrays in an object are certainly bare; `simple` types have none."""
+    """Return whether an object certainly has arrays only in plain lists, tuples and dicts.
+
+    Such *bare* arrays arrive read-only. Objects of the `simple` types contain no arrays.
+    """
     return not _survey((obj,), _SEARCHED_DEPTH, simple) & _OTHERS
 
 
@@ -603,7 +642,10 @@ def may_have_bare_arrays(obj: object) -> bool:
 
 
 def raw_links(obj: Any, depth: int = _SEARCHED_DEPTH) -> list[Link]:  # noqa: ANN401 - any object
-    """Return links that replace large bytes and similar objects by `Raw`."""
+    """Pair each large bytes-like object in `obj` with a `Raw` to pickle in its place.
+
+    Pickle would copy the memory of the original. Containers are searched down to `depth`.
+    """
     if type(obj) in _RAW_TYPES:
         return [(obj, Raw(obj))] if memoryview(obj).nbytes >= INLINE_BYTES_MAX else []
     if not depth or type(obj) not in _SEARCHED_TYPES or len(obj) > _SEARCHED_LENGTH_MAX:
@@ -632,7 +674,10 @@ def _explained(obj: object, error: Exception) -> SerializationError:
 
 
 def describe_unpicklable(path: tuple[str, ...], reason: str) -> str:
-    """Return a description of the path to a part that cannot be pickled."""
+    """Return an error text such as ``argument 1, ['lock']: <reason>``.
+
+    `path` has the labels that lead from the whole object to the part that cannot be pickled.
+    """
     if not path:
         return reason
     where = path[0]

@@ -58,7 +58,7 @@ class Thing:
         return made
 
     def __init__(self, *args: object, **kwargs: object) -> None:
-        """Ignore what pickle puts into the object: attributes and items, too."""
+        """Ignore the arguments. This also stands in for setting attributes and items."""
 
     def __call__(self, *args: object, **kwargs: object) -> Thing:
         """Remember that the object was called."""

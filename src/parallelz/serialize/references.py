@@ -42,7 +42,7 @@ class Reference:
         return hash((Reference, self.name))
 
     def resolve(self, namespace: dict[str, object]) -> object:
-        """Return the object."""
+        """Evaluate the reference's name or expression in `namespace`, and return the value."""
         return eval(self.name, namespace)
 
 

@@ -46,7 +46,11 @@ def wanting_writable(call: Call) -> Call:
 
 
 def with_writable_arrays(obj: object) -> object:
-    """Return an unpickled object with writable bare arrays. Lists and dicts change in place."""
+    """Return an unpickled object with its read-only arrays replaced by writable ones.
+
+    Only arrays that stand alone or in lists, tuples and dicts are replaced. Lists and dicts are
+    changed in place.
+    """
     array = array_type()
     if array is None or not has_bare_array([obj], is_writable=False):
         return obj
@@ -54,7 +58,7 @@ def with_writable_arrays(obj: object) -> object:
 
 
 def writable_arguments(args: tuple[object, ...]) -> tuple[Any, ...]:
-    """The same for the arguments of a call, and quickly if they are one array, or simple."""
+    """Return the positional arguments of a call, with read-only arrays made writable."""
     if len(args) == 1 and type(args[0]) is array_type():
         return (_writable_array(args[0]),)
     if SIMPLE_TYPES.issuperset(map(type, args)):
@@ -63,9 +67,10 @@ def writable_arguments(args: tuple[object, ...]) -> tuple[Any, ...]:
 
 
 def writable_call(function: object, *arguments: object, is_joint: bool) -> tuple[Any, ...]:
-    """Return a function and its arguments, with writable arrays.
+    """Return a function and its arguments, with read-only arrays made writable.
 
-    In a joint call, an array that a `partial` and the arguments share stays one array.
+    `is_joint` says that they were pickled together. Then an array that a `partial` and the
+    arguments share stays one array.
     """
     if not is_joint or type(function) is not partial:
         return function, *cast("Any", with_writable_arrays(arguments))

@@ -40,7 +40,7 @@ class Survey:
         self.is_complete = True
 
     def code_in(self, data: object) -> list[object]:
-        """Read an object; return the by-value code in it that was not seen before."""
+        """Read an object; return the new functions and classes in it that go by value."""
         count = len(self._pickler.outside)
         self.is_complete &= has_dumped(self._pickler, data)
         return self._pickler.outside[count:]
@@ -62,7 +62,7 @@ def members_of(root: object, *, is_carried: bool = False) -> Members:
 
 
 def globals_read_by(root: object) -> dict[str, object]:
-    """Return the global values of all functions that `walk` finds."""
+    """Return, by name, the globals read by the shipped functions that `root` leads to."""
     return {
         name: each.__globals__.get(name)
         for each in walk(root)
@@ -72,7 +72,10 @@ def globals_read_by(root: object) -> dict[str, object]:
 
 
 def data_carried_by(function: object) -> list[object]:
-    """Return the outermost objects that a function carries and that can change."""
+    """Return the mutable data in a callable's closure, defaults, bound arguments or self.
+
+    Only the outermost objects are listed, such as a list but not its items.
+    """
     found: list[object] = []
     for _ in walk(function, lambda data: found.append(data) or (), is_carried=True):  # type: ignore[func-returns-value]
         pass

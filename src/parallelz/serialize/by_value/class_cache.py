@@ -77,9 +77,10 @@ class ClassCache:
         self._others: WeakSet[type] = WeakSet()  # those that cannot be kept; they may be large
 
     def find(self, kind: type) -> PickledClass | None:
-        """Return a class in its current state, or None if it must be pickled as usual.
+        """Return the pickle of a class in its current state, from the cache if possible.
 
-        Any thread may call this at any time.
+        Return None if the class is importable, too large or cannot be watched for changes. The
+        caller then pickles it as usual. Any thread may call this at any time.
         """
         kept = self._kept.get(id(kind))
         if (
@@ -201,7 +202,11 @@ def arrived_class(
 
 
 def prefix_of(pickles: Iterable[bytes]) -> bytes:
-    """Return a prefix that numbers the objects from 0. Their pickles must not use the memo."""
+    """Join the pickles of classes and functions into a prefix for other pickles.
+
+    Loading the prefix puts them into pickle's memo at the indices 0, 1 and so on, where the
+    rest can refer to them. The given pickles must not use the memo.
+    """
     body = b"".join(
         each.removesuffix(pickle.STOP) + pickle.BINPUT + bytes([number]) + pickle.POP
         for number, each in enumerate(pickles)
@@ -210,7 +215,7 @@ def prefix_of(pickles: Iterable[bytes]) -> bytes:
 
 
 def prefix_in(data: bytes) -> bytes:
-    """Return the prefix of a pickle, which is empty if it has none."""
+    """Return the start of a pickle that preloads its classes, or b"" if it has none."""
     if not data.startswith(_START):
         return b""
     return data[: int.from_bytes(data[len(_START) : len(_START) + 4], "little")]

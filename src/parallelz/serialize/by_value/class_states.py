@@ -83,7 +83,10 @@ def inherit(kinds: Iterable[Class]) -> None:
 
 
 class _Versioned(NamedTuple):
-    """A state that was sent. It keeps no attributes alive, because they may be large."""
+    """The state in which a class was last sent, and the version that this state has got.
+
+    It keeps no attributes alive, because they may be large.
+    """
 
     ids: tuple[object, ...]  # of the attributes and bases: an equal value may be a new one
     digest: Digest
@@ -114,7 +117,10 @@ def _ids_in(kind: Class) -> tuple[object, ...]:
 
 
 def _version_of(kind: Class, digest: Digest) -> str:
-    """Return a version of the present state of a class, which no other state ever has."""
+    """Return a version string for the present state of a class, unique to that state.
+
+    `digest` is a digest of the class's attributes.
+    """
     ids = _ids_in(kind)
     known = _versioned.get(kind)
     if known is None or known[:2] != (ids, digest):
@@ -171,7 +177,10 @@ def with_version(kind: Class, found: object, digest: Digest, *, is_in_function: 
 
 
 def _make(tracker_id: str, make: Callable[..., Class], made_of: tuple[object, ...]) -> Class:
-    """Return the class with this id, which has no attributes yet if it is new here."""
+    """Return the class with this id; if it is new here, create it as ``make(*made_of)``.
+
+    A new class has no attributes yet.
+    """
     kind = _by_id.get(tracker_id)
     if kind is None:
         kind = _by_id[tracker_id] = make(*made_of)

@@ -124,7 +124,7 @@ class Contents:
         self._others.clear()
 
     def _add(self, kind: type, objects: list[Any]) -> list[list[object]]:
-        """Add those of the objects that are new, and return their parts."""
+        """Record those of the objects that are new, and return their items and attributes."""
         if kind is tuple and self._skips_rows(objects):
             return []
         if readers := _readers_of(objects[0]):
@@ -152,7 +152,10 @@ class Contents:
         return [[kind] if read is _classes else each for read, each in parts.items()]
 
     def _skips_rows(self, rows: list[tuple[object, ...]]) -> bool:
-        """Only count short tuples of atoms, which is faster than finding the repeated ones."""
+        """Return whether these tuples are short and hold only constants; if so, count those.
+
+        The caller then skips them, which is faster than finding the repeated ones.
+        """
         count = sum(map(len, rows))
         if count > len(rows) * _ROW_LENGTH_MAX or not self._atoms.issuperset(
             map(type, _flat(rows))
@@ -173,7 +176,7 @@ class Contents:
 
 
 class ContentsCache:
-    """Reads each value once, so it must not be used after a value has changed."""
+    """Remembers the `Contents` of each value, so discard it once a value has changed."""
 
     def __init__(self) -> None:
         self._known: dict[int, Contents] = {}
@@ -196,7 +199,7 @@ def is_code_by_value(obj: object) -> bool:
 
 
 def atoms() -> frozenset[type]:
-    """Return the types whose objects never change, and have no code or members in them."""
+    """Return the types whose objects never change, and contain no code or mutable object."""
     numbers = () if array_type() is None else number_types()
     others = {*numbers, *filter(None, starmap(imported_class, _CONSTANTS))}
     return cast("frozenset[type]", ATOMS | others.difference(serializers))
@@ -261,7 +264,10 @@ _OF_NAMED_TUPLES = vars(Group)["__getnewargs__"].__code__  # all have the same
 
 
 def _readers_of(sample: object) -> list[Reader]:
-    """Return how to read the objects of this one's class; nothing unless they are plain."""
+    """Return functions that list the items and attributes of objects of `sample`'s class.
+
+    Return [] unless it is a built-in container, or a class that pickle's default rule covers.
+    """
     kind = type(sample)
     if kind in _READERS and kind not in serializers and kind not in copyreg.dispatch_table:
         return _READERS[kind]

@@ -39,7 +39,11 @@ A larger pickle probably repeats long strings, so the value is read again with t
 
 
 class Reading(NamedTuple):
-    """The digest of an object, the mutable objects in it, and its code that goes by value."""
+    """The result of hashing one object, by which a later change of it can be noticed.
+
+    `digest` is the hash of its pickle. `members` are the mutable objects in it, by id. `code`
+    lists the functions and classes in it that are pickled by value.
+    """
 
     digest: Digest
     members: Members
@@ -47,10 +51,10 @@ class Reading(NamedTuple):
 
 
 def read(value: object, contents_of: Callable[[object], Contents] = Contents) -> Reading:
-    """Return the digest and the contents of any object.
+    """Hash any object, and list the mutable objects and the by-value code in it.
 
     Of functions, classes and objects that cannot be pickled, only the identity enters the
-    digest.
+    digest. Pass a cache's method as `contents_of` to avoid searching the object twice.
     """
     contents = contents_of(value)
     digest, pickler = digest_of_contents(contents)
@@ -107,7 +111,7 @@ class Hasher:
 
 
 class _Pickler(pickle.Pickler):
-    """Pickles any object for its digest, and lists the by-value `code` in it."""
+    """Pickles any object into a hasher; `code` lists the by-value functions and classes."""
 
     def __init__(self, hasher: Hasher) -> None:
         super().__init__(hasher, 5, buffer_callback=hasher.add_buffer)

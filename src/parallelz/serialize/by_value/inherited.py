@@ -219,7 +219,10 @@ class Heritage:
         return is_code_by_value(obj) or is_handle(obj)
 
     def close(self) -> None:
-        """End the reference fork. Results can still refer to code afterwards."""
+        """Kill the idle fork that keeps the inherited objects for comparison, if any.
+
+        Results can still refer to the inherited functions and classes afterwards.
+        """
         if not self.mode.fresh_workers:
             with self._lock, contextlib.suppress(ProcessLookupError):
                 self._line.close()
@@ -240,12 +243,12 @@ class Heritage:
         current.set(Comparison(self))
 
     def substitute(self, old: object, new: object) -> None:
-        """In a fork: make the program's references to an object lead to another one."""
+        """In a fork, make pickles that name the inherited object `old` load `new` instead."""
         if self.has(old):
             self._objects[id(old)] = partial(_same, new)
 
     def objects(self) -> list[object]:
-        """Return the objects that forks can be referred to."""
+        """Return the recorded objects, which pickles for the forks can name by their ids."""
         return [each() for each in self._objects.values()]
 
     def has(self, obj: object) -> bool:
@@ -278,7 +281,8 @@ class Heritage:
     def is_reseeded(self, obj: object) -> bool:
         """Return whether this is a random generator that its library seeds in each fork.
 
-        Its state is that of its process, so it counts by its identity, as a handle does.
+        Its state differs between processes. So, like a lock, it is sent by reference and is
+        never compared.
         """
         is_generator = id(obj) in self._generator_states and self.has(obj)
         return is_generator and not self.is_fork and id(obj) in self._reseeded_ids()
@@ -290,7 +294,10 @@ class Heritage:
         return self._reseeded or set()
 
     def fetch_digests(self, objects: Iterable[object]) -> None:
-        """Get the digests that objects had at the fork, unless they are known."""
+        """Ask the reference fork for the digests that objects had when the workers forked.
+
+        Digests that were fetched earlier are not asked for again.
+        """
         self._reseeded_ids()  # which the reference fork sends first
         with self._lock, contextlib.suppress(OSError, EOFError):  # the fork was killed
             if keys := set(map(id, objects)).difference(self._before):
@@ -299,7 +306,11 @@ class Heritage:
                 self._before.update(self._line.recv())
 
     def changes_of(self, obj: object, now: Digests) -> set[str]:
-        """Return the parts of an object whose digests were different at the fork."""
+        """Return the names of an object's parts that have changed since the fork.
+
+        `now` has the present digest of each part. A part is an attribute of a function or
+        class, and the name "" stands for the rest, or for the whole of any other object.
+        """
         if self.mode.fresh_workers:
             return set()
         self.fetch_digests([obj])
@@ -331,7 +342,7 @@ def _generator_kinds() -> tuple[type, ...]:
 
 
 def _of_kinds(objects: list[object], kinds: tuple[type, ...]) -> list[object]:
-    """Return the objects of these classes, except the generators that go by their names."""
+    """Return the objects of these classes, except those that are pickled by name."""
     found = of_classes(objects, lambda kind: issubclass(kind, kinds))
     return [each for each in found if by_name(each) is None]
 
@@ -391,7 +402,10 @@ class Inherited:
         self.changed: dict[str, tuple[object, ...]] = {}
 
     def reduced(self, sent: Globals | None = None) -> tuple[object, ...]:
-        """Return how to find the object, and to inject the globals of a function."""
+        """Return the reduce value with which the receiver finds its inherited object.
+
+        For a function, `sent` has the globals that the receiver must set for it.
+        """
         if not (self._is_watched or self.code):
             return (_find, self._where)
         state = (self.changed if self._is_watched else None, sent, self.code)
@@ -401,12 +415,15 @@ class Inherited:
         return self.reduced()
 
     def as_global(self) -> Variable:
-        """Return the stand-in for a global value, whose arrays must stay writable."""
+        """Wrap this reference as the value of a global, whose arrays must stay writable."""
         return Variable("", self)
 
 
 def _name_of(obj: Any) -> tuple[str, ...]:  # noqa: ANN401 - any object
-    """Return the name of code in the script, by which later runs find it in stored results."""
+    """Return ``(name,)`` for a function or class of the script, and () for other objects.
+
+    Later runs find the object by that name when they load a stored result.
+    """
     is_named = issubclass(type(obj), CODE) and obj.__module__ in MAIN_MODULES
     return (obj.__qualname__,) if is_named and "<" not in obj.__qualname__ else ()
 
@@ -423,7 +440,10 @@ class Comparison:
         self._known: dict[int, Inherited | None] = {}
 
     def reference(self, obj: object) -> Inherited | None:
-        """Return a reference to an object, or None if it is new or must be sent again."""
+        """Return a stand-in for an object that forks have, or None if it must be copied.
+
+        It must be copied if it was created or changed after the fork.
+        """
         if self.heritage.is_partial and self.heritage.is_inherited_class(obj):
             return Inherited(self.heritage, obj)
         if not self.heritage.has(obj):
@@ -493,7 +513,10 @@ _heritages: weakref.WeakValueDictionary[str, Heritage] = weakref.WeakValueDictio
 
 @contextlib.contextmanager
 def comparing(comparison: Comparison | None) -> Iterator[None]:
-    """Pickle for these forks in the block; None: for engines that are not forks."""
+    """Within the block, let pickles name the objects that forked workers have inherited.
+
+    `comparison` knows these objects. Pass None to pickle for engines that are not forks.
+    """
     token = current.set(comparison)
     try:
         yield
@@ -502,7 +525,10 @@ def comparing(comparison: Comparison | None) -> Iterator[None]:
 
 
 def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None:
-    """Return a reference to an object if the receiver of the present pickle has it."""
+    """Return a stand-in for an object that the receiver has inherited, or else None.
+
+    An object that has changed since the fork gets one only with `even_if_changed`.
+    """
     comparison = current.get()
     if comparison is None:
         return None
@@ -512,7 +538,11 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
 
 
 def prepare_for(function: object) -> None:
-    """Have the reference fork read a function's code and globals before the program does."""
+    """Fetch the digests that a function's code and globals had when a pool was forked.
+
+    Reading an object copies its page of memory. If the reference fork reads first, the two
+    processes do not hold such copies at the same time.
+    """
     comparison = current.get()
     if (
         comparison is None
@@ -580,7 +610,12 @@ def _update(obj: object, state: tuple[Any, Globals | None, object]) -> None:
 
 
 def _assign(obj: object, changed: dict[str, tuple[object, ...]]) -> None:
-    """Set the attributes that the program has changed, once, and reset all others."""
+    """Bring the attributes of an inherited function or class to the program's state.
+
+    `changed` has a digest and a value for each attribute that the program has set since the
+    fork, or () if it was deleted. Each value is set only once. Attributes that are no longer
+    listed get their inherited values back.
+    """
     if not changed and id(obj) not in _assigned:
         return
     assigned = _assigned.setdefault(id(obj), {})

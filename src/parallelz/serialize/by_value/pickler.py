@@ -100,7 +100,7 @@ VALUE_BYTES_MAX = 1024 * 1024
 
 
 class Share(Protocol):
-    """How functions share the global values that are sent with them."""
+    """Decides how the global values of pickled functions are sent, so they can be shared."""
 
     def note(self, function: FunctionType) -> None:
         """Record a function that is pickled by value."""
@@ -172,7 +172,11 @@ def home_of(function: FunctionType) -> str | None:
 def _globals_to_send(
     function: FunctionType, names: Iterable[str], home: str | None, share: Share | None
 ) -> tuple[dict[str, object], dict[str, str]]:
-    """Return the global values to send with a function, and why others are not sent."""
+    """Return the global values to send with a function, and why others are not sent.
+
+    `names` are the globals that it reads, and `home` is the name of their module. If `share` is
+    given, it provides stand-ins for the values.
+    """
     injected: dict[str, object] = {}
     withheld: dict[str, str] = {}
     namespace = globals_of(function)
@@ -268,7 +272,7 @@ def contents_of_cells(function: FunctionType) -> dict[int, object]:
 
 
 def _refuse(value: object) -> None:
-    """Raise TypeError if a function uses a client of its program itself."""
+    """Raise TypeError if a value is a client, view or the like, which is never sent."""
     if type(value) in unsendable.kinds:
         raise TypeError(unsendable.NOT_SENT)
 
@@ -434,11 +438,14 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     @functools.cached_property
     def _needed(self) -> set[int] | None:
-        """The ids of the code that the first function uses; None if it reads annotations."""
+        """The ids of the code that the first pickled function uses, apart from annotations.
+
+        It is None if that function reads annotations, because then it needs their classes, too.
+        """
         return None if reads_annotations(self._root) else {*map(id, walk(self._root))}
 
     def _isolate(self, annotation: object) -> object:
-        """Like `_portable`, but also protect the task from the classes in an annotation.
+        """Wrap an annotation so that no class in it can make unpickling a function fail.
 
         A class that only annotations name is pickled separately. If the receiver cannot load
         it, the annotation becomes text, and the function still arrives.
@@ -508,7 +515,7 @@ class _Trial(ByValuePickler):
 
 
 class _Optional(NamedTuple):
-    """Wraps the pickle of a value whose modules the receiver may lack."""
+    """Wraps a pickled annotation, which arrives as `substitute` if it cannot be loaded."""
 
     pickled: bytes
     outside: Sequence[object]
@@ -688,7 +695,7 @@ def module_with(name: str, value: object) -> str | None:
 
 
 class TooLarge(Exception):
-    """Stops a measurement."""
+    """Raised to stop pickling a value, once its size exceeds a limit."""
 
 
 class SizeCounter:
@@ -749,7 +756,7 @@ class DataPickler(ByValuePickler):
         self.outside: list[object] = []
 
     def put_outside(self, obj: object) -> tuple[object, ...]:
-        """Return, for pickle, how to get an object that is left out."""
+        """Add an object to `outside`, and return a reduce value that names it by its index."""
         self.outside.append(obj)
         return (_outside, (len(self.outside) - 1,))
 
@@ -782,7 +789,9 @@ def _outside(number: int) -> object:
 def dump_linked(
     pickler: pickle.Pickler, file: io.BytesIO, obj: object, links: Sequence[Link]
 ) -> None:
-    """Pickle an object with stand-ins for some objects in it; the first link of each counts.
+    """Pickle an object into `file`, with stand-ins in place of some objects in it.
+
+    Each of `links` is an object and its stand-in. If an object has several, the first counts.
 
     pickle has no hook for lists and dicts. So the stand-ins are pickled first and popped from
     the stack, and then the memo is told that they are the objects themselves.
@@ -816,7 +825,10 @@ def _dump_stand_ins(pickler: pickle.Pickler, file: io.BytesIO, links: Sequence[L
 
 
 def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:
-    """Return a value or its stand-in; raise if it cannot be pickled."""
+    """Return a global's value, or a stand-in from `share`; raise if it cannot be pickled.
+
+    `is_of_main` says whether it is a global of the script.
+    """
     if type(value) in (int, float, bool, type(None)):
         return value
     _refuse(value)

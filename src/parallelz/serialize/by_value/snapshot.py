@@ -80,7 +80,7 @@ _ARRAY_COUNT_MAX = 16  # with more arrays, one pickle takes less memory than a s
 
 
 class Summary(NamedTuple):
-    """What a pickler would find in a value."""
+    """A value, with the mutable objects and the by-value code that a pickler finds in it."""
 
     value: object
     members: Members
@@ -152,7 +152,7 @@ class Snapshot:
         )
 
     def is_unchanged(self) -> bool:
-        """Return whether everything is as it was."""
+        """Return whether nothing has changed since this snapshot was taken."""
         for namespace, name, value in self._globals:
             if namespace.get(name, MISSING) is not value:
                 return False
@@ -198,7 +198,7 @@ class Snapshot:
     def _add_data(
         self, contents_of: Callable[[object], Contents], value: object
     ) -> Iterable[object]:
-        """Add a mutable object; return the code in it."""
+        """Record the state of a mutable object; return the functions and classes in it."""
         if not self.is_complete or is_constant(value):
             return ()
         try:

@@ -100,7 +100,11 @@ def _is_declared(form: object) -> bool:
 
 
 def _variable(form: Any, attribute: str, values: dict[str, object]) -> str:  # noqa: ANN401
-    """Add a lazy attribute to `values`, and return its name there."""
+    """Store an attribute of a type alias or type parameter in `values`; return its key.
+
+    Generated source uses that key as a variable. Python evaluates such an attribute lazily,
+    which may fail. Then nothing is stored, and the name that was missing is returned.
+    """
     name = f"_{form.__name__}{attribute}"
     try:
         values[name] = getattr(form, attribute, None)
@@ -110,7 +114,10 @@ def _variable(form: Any, attribute: str, values: dict[str, object]) -> str:  # n
 
 
 def _declaration(parameter: Any, values: dict[str, object]) -> str:  # noqa: ANN401
-    """Return the source of a type parameter, and add the values that it names."""
+    """Return the source of a type parameter, such as ``T: bound``.
+
+    Its bound, constraints and default appear as variables, whose values are added to `values`.
+    """
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if values.get(bound := _variable(parameter, "__bound__", values), ...) is not None:
         source += f": {bound}"
@@ -141,7 +148,7 @@ def _set_values(form: object, values: dict[str, object]) -> None:
 
 
 def _reduce_constructed(form: Any) -> object:  # noqa: ANN401 - as above
-    """Return how to repeat a call such as ``NewType("Id", int)``."""
+    """Return a reduce value that recreates a type by a call like ``NewType("Id", int)``."""
     kind: Any = type(form)
     if kind.__name__ in _WITH_VALUE:
         args: tuple[object, ...] = (getattr(form, _WITH_VALUE[kind.__name__]),)
@@ -184,7 +191,7 @@ def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: AN
 
 
 def attributes_of_members(kind: Any) -> dict[str, _Attributes]:  # noqa: ANN401 - an enumeration
-    """Return what ``__init__`` or other code has stored in members, by their names."""
+    """Return the extra attributes of an enumeration's members, by the members' names."""
     found = {
         name: {key: value for key, value in vars(member).items() if key not in _OF_ENUM}
         for name, member in kind.__members__.items()
@@ -209,7 +216,11 @@ def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN40
 
 
 def _with_members(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: ANN401
-    """Add aliases, flags of no or several bits, and the attributes of members."""
+    """Add to cloudpickle's reduce value for an enumeration (`found`) what it omits.
+
+    That is aliases, flags of no or several bits, and the attributes of members. `optional`
+    wraps each attribute, so that one which cannot be sent is left out.
+    """
     make, (bases, name, qualname, _, *rest), (attributes, _), *_ = found
     values = {key: member._value_ for key, member in kind.__members__.items()}
     others = {key: each for key, each in attributes.items() if key not in values}

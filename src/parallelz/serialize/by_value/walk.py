@@ -94,7 +94,7 @@ def helpers_of(code: object) -> list[object]:
 
 
 def used_by(code: object) -> list[object]:
-    """Return the objects that the user's code names or has, whether it is shipped or not."""
+    """Return the objects that a user's function or class refers to, shipped or not."""
     if type(code) is FunctionType:
         is_of_user = is_own(code.__globals__.get("__name__"))
         return [*own_parts(code), *(_named_by(code) if is_of_user else ())]
@@ -167,7 +167,10 @@ def walk(
 
 
 def functions_in(root: object, inside: Callable[[Any], Iterable[object]]) -> list[FunctionType]:
-    """Return the functions that `walk` finds, also in the objects of decorators."""
+    """Return the functions that `root` leads to, also those behind decorator objects.
+
+    Given a function, class or module, `inside` returns the objects to visit next.
+    """
     return [each for each in walk(root, _wrapped, inside=inside) if type(each) is FunctionType]
 
 
@@ -189,7 +192,10 @@ def reads_annotations(root: object) -> bool:
 
 
 def quoted_types(root: object) -> list[tuple[dict[str, Any], str]]:
-    """Return the global types that quoted annotations name, if the code reads annotations."""
+    """Return the namespace and name of each global type in an annotation like ``"Node"``.
+
+    Return [] unless the code that `root` leads to reads annotations.
+    """
     if not reads_annotations(root):
         return []
     # The fields of a field's class count, too.
@@ -220,7 +226,7 @@ def attributes_of_class(kind: type) -> dict[str, object]:
 
 
 def has_own_parts(function: FunctionType) -> object:
-    """Return something true if `own_parts` is not empty."""
+    """Return something true if a function has defaults, a closure or attributes."""
     return (
         function.__defaults__
         or function.__kwdefaults__

@@ -83,7 +83,10 @@ def assigned_in_namespace(code: CodeType, arguments: Iterable[object]) -> Assign
 
 
 def attributes_set_by(code: CodeType) -> frozenset[str]:
-    """Return ``a`` for ``x.a = ...``, ``x.a[key] = ...`` and ``x.a.update(...)``."""
+    """Return the names of the attributes that code sets or changes, and of changed globals.
+
+    The result has ``a`` for ``x.a = ...``, ``x.a[key] = ...`` and ``x.a.update(...)``.
+    """
     facts = facts_of(code)
     return facts.bound_attributes | facts.changed_attributes | facts.changed
 
@@ -116,10 +119,10 @@ def writers_among(functions: Iterable[FunctionType], members: Iterable[object] =
 
 
 def certain_writers(functions: Collection[FunctionType], value: object) -> Writers:
-    """Like `writers_among`, but report a change only if code changes this very global.
+    """Collect the code of functions, and tell whether it visibly changes the global `value`.
 
-    An example is ``table[key] = x``. This is for a value that is too large to send again merely
-    because some code might change it.
+    An example is ``table[key] = x``. Unlike `writers_among`, this does not guess. It is for a
+    value that is too large to send again merely because some code might change it.
     """
     is_list = type(value) is list
     changed = (f.__globals__.get(k) for f in functions for k in _targets(f.__code__, is_list))
@@ -137,7 +140,11 @@ def without_unused_methods(functions: Collection[FunctionType]) -> list[Function
 
 
 def _targets(code: CodeType, is_list: bool) -> Iterator[str]:  # noqa: FBT001
-    """Yield the global names that code changes, also in inner code or as a heap."""
+    """Yield the names of the globals that code, or code inside it, changes in place.
+
+    If the value in question `is_list`, and the code uses a function such as ``heappush``, all
+    globals that it reads count.
+    """
     facts = facts_of(code)
     yield from facts.changed
     if is_list and not _OF_ORDERED_LISTS.isdisjoint(facts.words):

@@ -41,7 +41,11 @@ _DEPTH_MAX = 4
 
 
 class Expected(NamedTuple):
-    """The client's view of a function, as far as an engine may have another."""
+    """What the client assumes about a cached function, for engines to check.
+
+    It covers what may differ on an engine, such as module variables, files and package
+    versions.
+    """
 
     name: str
     digest: bytes
@@ -62,7 +66,7 @@ FolderReport = tuple[dict[str, State], dict[str, State]]
 
 
 class Report(NamedTuple):
-    """What one task has used, beyond its arguments."""
+    """The files, folders and environment variables that one task of a cached call has used."""
 
     uses: dict[Use, State]
     written: list[str]  # the names of those uses that are outputs
@@ -78,7 +82,7 @@ class Report(NamedTuple):
 
 
 class Reported:
-    """A result with its report, for pickling."""
+    """Pickles a result together with its `Report`; unpickling gives only the result."""
 
     def __init__(self, value: object, report: Report) -> None:
         data = marshal.dumps(tuple(report), 2)
@@ -101,7 +105,7 @@ class Property(NamedTuple):
 
 
 def report_in(data: bytes, frames: Sequence[Buffer]) -> Report | None:
-    """Return the report in a pickled result without unpickling it; None if it has none."""
+    """Return the `Report` of used files in a pickled result, without unpickling; or None."""
     stream = payload.pickle_in(data, frames)[0] if frames else data
     found = _FOUND_REPORT.search(stream)
     if found is None:
@@ -120,7 +124,11 @@ def variables_among(texts: Iterable[str], environment: Mapping[str, str]) -> lis
 def parts_behind(
     roots: Iterable[tuple[str, str]], main: Mapping[str, object]
 ) -> Iterator[tuple[str, str, object]]:
-    """Yield the data and memoized functions in variables, each with a label and its name.
+    """Yield a label, a name and the value of each piece of data behind some variables.
+
+    `roots` are these variables, as pairs of a module's name and a variable's name. The search
+    enters functions, classes and the user's objects. Functions of `functools.cache` are
+    yielded, too, because they hold results.
 
     Parameters
     ----------
@@ -167,7 +175,10 @@ def _parts(label: str, name: str, value: Any, depth: int) -> Iterator[tuple[str,
 
 
 def _attributes(own: dict[str, object], methods: Mapping[str, object]) -> dict[str, object]:
-    """Return the attributes of an object, with None for those that its methods may yet set."""
+    """Return an object's attributes by label, with None for those that may yet be set.
+
+    `own` is the object's ``__dict__``, and `methods` are searched for assignments.
+    """
     found: dict[str, object] = {}
     for name, method in methods.items():
         code = method.fget if type(method) is property else method
@@ -180,7 +191,11 @@ def _attributes(own: dict[str, object], methods: Mapping[str, object]) -> dict[s
 
 
 def digest_of_part(label: str, value: Any) -> bytes | None:  # noqa: ANN401 - any object
-    """Return a digest that is equal on client and engine; None if there is no such digest."""
+    """Return a digest by which client and engine compare a value from `parts_behind`.
+
+    `label` says where the value is, such as ``config.N``. Return None if equal values might
+    have different digests in the two processes.
+    """
     if value is None or (issubclass(type(value), dict | list | set) and not value):
         return EMPTY
     if type(value) is Property:

@@ -9,7 +9,10 @@ from parallelz.serialize.fingerprints.values import ValueHasher
 
 
 class _Reading(NamedTuple):
-    """What reading a value has given. That depends on how many objects came before it."""
+    """The bytes that a shared argument has fed to the hash, kept to be fed again.
+
+    They are valid only where `first_count` objects of the call come before that argument.
+    """
 
     first_count: int
     stream: bytearray
@@ -31,7 +34,7 @@ class ArgumentHasher(ValueHasher):
     _shared: Mapping[int, object] = {}
 
     def read_once(self, values: Mapping[int, object]) -> None:
-        """Name the shared values, by their ids."""
+        """Declare the values that many calls share, by id, so that each is read only once."""
         self._shared = values
         self._readings: dict[int, _Reading] = {}
 
@@ -40,7 +43,10 @@ class ArgumentHasher(ValueHasher):
             super()._add(value)
 
     def _replay(self, value: object) -> bool:
-        """Add a shared value, unless the call has met a part of it already."""
+        """Feed the recorded bytes of a shared value to the hash; return whether that worked.
+
+        It does not if an earlier argument of the call contains a part of that value.
+        """
         reading = self._readings.get(id(value))
         if reading is None or reading.first_count != self._count:
             reading = self._readings[id(value)] = self._read(value)

@@ -73,7 +73,10 @@ _unique: dict[str, object] = {}
 
 
 class Context(NamedTuple):
-    """What belongs to a key, and is needed again when the result has arrived."""
+    """What was found while computing a cache key, and is needed to store the result.
+
+    That is the strings and paths that may name files, and the program's classes and sentinels.
+    """
 
     texts: Collection[str] = ()
     paths: Collection[str] = ()  # as they were given
@@ -160,14 +163,22 @@ class CallKeys:
             self._note_classes()
 
     def shipped(self, function: Any) -> Any:  # noqa: ANN401 - any callable
-        """Return the function with what it may look up in the script, for the calls so far."""
+        """Return the function, wrapped to bring the script's objects that it finds by name.
+
+        These are the variables and classes that the keys so far cover, but that pickling the
+        function would not ship, such as a variable that only a query string names.
+        """
         if not (self._shipped_names or self._shipped_classes):
             return function
         names = naming(sorted(self._shipped_names), self._script)
         return partial(call_with_script, (*self._shipped_classes.values(), names), function)
 
     def _note_script(self, found: Fingerprint, digest: bytes) -> None:
-        """Note the parts of the script that a digest covers."""
+        """Record the script's code and variables in a fingerprint, whose digest is given.
+
+        `shipped` sends those that the function finds by name, and `code_states` gets their
+        digests.
+        """
         self._shipped_names |= found.quoted_names
         self._shipped_classes |= {id(each): each for each in found.subclasses}
         for code in found.code:
@@ -177,7 +188,10 @@ class CallKeys:
             self.code_states[ENTRY_POINT] = self.digest
 
     def _note_classes(self) -> None:
-        """Note the script's classes. Each counts only for the tasks that unpickle it."""
+        """Record the digests of the script's classes, which tasks may load from pickles.
+
+        Each class counts only for the results of the tasks that unpickle it.
+        """
         for name, value in [*self._script.items()]:
             is_class = issubclass(type(value), type) and value.__qualname__ == name
             if is_class and value.__module__ in MAIN_HOMES:
@@ -186,7 +200,7 @@ class CallKeys:
                     self._shipped_names.add(name)
 
     def read_once(self, values: Mapping[int, object]) -> None:
-        """Name the objects, by their ids, that many calls have and that do not change."""
+        """Declare unchanging objects that many calls share, by id, so each is hashed once."""
         self._hasher.read_once(values)
 
     def look_again(self) -> None:
@@ -195,7 +209,11 @@ class CallKeys:
         self._hasher.arrays.clear()
 
     def expected(self, name: str, cwd: str, inodes: dict[Use, int]) -> Expected:
-        """Return what engines must agree with; `inodes` are of what the function names."""
+        """Return what engines must check, so that their results fit this function's key.
+
+        `name` is the function's name, and `cwd` the working directory that the key assumes.
+        `inodes` identify the files and folders that the function's strings name on the client.
+        """
         found, main = self._function, dict[str, object]()
         roots = [(module.__name__, each) for module, each in found.module_variables]
         for code in found.code:
@@ -282,7 +300,11 @@ class CallKeys:
         return found, digest
 
     def _flat(self, args: tuple[Any, ...]) -> Sequence[object] | None:
-        """Return all values if the arguments are plain, but for one row of plain parameters."""
+        """Return the values in `args` as one flat list, if a quick hash can handle them.
+
+        That needs all arguments to be numbers, strings or None, except for one dict, list or
+        tuple of such values. Otherwise return None.
+        """
         others = [each for each in args if type(each) not in PLAIN_TYPES]
         row, kind = others[0], type(others[0])
         if len(others) > 1 or kind not in _ROW_TYPES or id(row) in self._function.hasher.seen:
@@ -347,12 +369,12 @@ class CallKeys:
 
 
 def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
-    """Return one digest for all parts of a fingerprint."""
+    """Return one digest that covers all these labels and their digests."""
     return digest_of([plain_bytes(sorted(parts.items()))])
 
 
 def add_digests(digests: dict[str, bytes], more: Mapping[str, bytes]) -> None:
-    """Make the digest of each label cover a further one."""
+    """Mix each digest in `more` into the one with the same label in `digests`, in place."""
     for label, digest in more.items():
         digests[label] = digest_of([digests.get(label, b""), digest])
 

@@ -74,7 +74,10 @@ class ChangeDigests:
                     self._unseen.add(label)
 
     def parts_for(self, function: Fingerprint) -> dict[str, bytes]:
-        """Return the parts to add to the key of the map's function."""
+        """Return the digests, by label, that changed module variables add to a cache key.
+
+        `function` is the fingerprint of the map's function.
+        """
         covered = {(module.__name__, name) for module, name in function.module_variables}
         covered |= {(k.__module__, k.__qualname__.partition(".")[0]) for k in function.code}
         parts: dict[str, bytes] = {
@@ -87,7 +90,12 @@ class ChangeDigests:
         return parts | {label: self._values[label] for label in self._unseen}
 
     def _may_have_been_missed(self, change: Change, covered: set[tuple[str, str]]) -> bool:
-        """Return whether a task may have read the import's value, and its result was stored."""
+        """Return whether the cache may hold a result that was computed without this change.
+
+        Single calls and older releases run with the value from the import, and engines do not
+        always notice that. `covered` has the module and name of each variable in the function's
+        fingerprint.
+        """
         if (change.module, change.names[0]) not in covered:
             # The function only has the same name, as ``os.path`` has after ``output.path = x``.
             # Engines do not compare what the code in the items reads.
@@ -124,7 +132,10 @@ class ChangeDigests:
 
 
 def _is_unseen(change: Change) -> bool:
-    """Return whether a fingerprint, or the comparison on engines, is blind to a change."""
+    """Return whether a change to a module is of a kind that cache keys would not notice.
+
+    That is so for replaced code, context variables and thread-local data.
+    """
     return (
         issubclass(type(change.old), _CODE)
         or issubclass(type(change.value), (*_CODE, ContextVar, threading.local))

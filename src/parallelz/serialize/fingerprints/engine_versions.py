@@ -35,7 +35,7 @@ class EngineVersions:
         self._used: set[str] = set()
 
     def parts_of(self, found: Fingerprint) -> dict[str, bytes]:
-        """Return the parts of a fingerprint, with one more for each package that differs."""
+        """Return a fingerprint's digests, plus one per package that differs on the engines."""
         self._used |= found.packages
         self.has_met_parallelz |= found.uses_parallelz
         parts = self._of_parallelz | found.parts if found.uses_parallelz else found.parts
@@ -46,7 +46,10 @@ class EngineVersions:
         }
 
     def check(self, others: tuple[tuple[str, str], ...]) -> None:
-        """Raise CannotCache if a key covers a package that an engine had otherwise."""
+        """Raise CannotCache if an engine had an unexpected version of a package in a key.
+
+        `others` has the name and version of each package in which that engine differed.
+        """
         for name, version in others:
             if name in self._used:
                 raise CannotCache(

@@ -65,19 +65,22 @@ def state_of_file(path: str) -> bytes:
 
 
 def counts(name: str) -> bool:
-    """Return whether an entry of a directory may concern a task."""
+    """Return whether a file name counts for a directory's state, unlike ``__pycache__``."""
     return name not in LEFT_OUT and not name.startswith(CACHE_FOLDER_PREFIX)
 
 
 def tick_left_s(changed_ns: int) -> float:
-    """Return for how long another change of a file could give it the same time."""
+    """Return for how many seconds a new write could leave a file's timestamp the same.
+
+    `changed_ns` is that timestamp. The clock of a file system advances only in coarse ticks.
+    """
     tick_ns = _TICK_NS if changed_ns % _SECOND_NS else _SECOND_NS  # Lustre has whole seconds
     age_ns = time.time_ns() - changed_ns
     return (tick_ns - age_ns) / _SECOND_NS if 0 <= age_ns < tick_ns else 0.0
 
 
 def wait_for_tick(changed_ns: int) -> None:
-    """Wait until another change of a file would give it another time."""
+    """Sleep until a new write would give a file a later timestamp than `changed_ns`."""
     if left_s := tick_left_s(changed_ns):
         time.sleep(left_s)
 
@@ -134,7 +137,7 @@ def our_version(distribution: str) -> str:
 
 
 def differs_from_ours(distribution: str, version: str) -> bool:
-    """Return whether this program lacks a version from `versions_in`."""
+    """Return whether this program has another version of a distribution, or lacks it."""
     return canonical_name(our_version(distribution)) != canonical_name(version)
 
 

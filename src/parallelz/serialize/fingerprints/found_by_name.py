@@ -43,7 +43,10 @@ def digests_in(module: str, words: Set[str]) -> dict[str, bytes]:
 
 
 def states_of_modules(data: Mapping[str, Mapping[str, bytes]]) -> dict[str, bytes]:
-    """Return digests of the user's modules, and of their `settable_data`."""
+    """Return digests of the source and the variables of the user's modules, by label.
+
+    `data` has the digests of the variables that the script may have set, by module and name.
+    """
     sources = user_modules.current().sources
     return {
         **{SOURCE_OF + name: source.digest for name, source in sources.items()},

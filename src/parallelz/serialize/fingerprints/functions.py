@@ -204,27 +204,31 @@ class Fingerprint:
 
     @property
     def functions(self) -> list[FunctionType]:
-        """The functions whose code it covers."""
+        """The functions whose code this fingerprint covers."""
         return [each for each in self.code if isinstance(each, FunctionType)]
 
     @property
     def namespaces(self) -> list[dict[str, Any]]:
-        """The globals of the user's functions among these."""
+        """The global namespaces of the user's functions that this fingerprint covers."""
         found = {id(each.__globals__): each.__globals__ for each in self.functions}
         return [each for each in found.values() if user_modules.is_own(each.get("__name__"))]
 
     @property
     def uses_parallelz(self) -> bool:
-        """Whether it has code of ours, whose version was in keys up to 0.6.0."""
+        """Whether the function uses parallelz, whose version was in keys up to 0.6.0."""
         return "parallelz" in self.modules
 
     @property
     def quoted(self) -> QuotedNames:
-        """The rules by which its strings name variables."""
+        """The rules by which the function's strings, such as queries, can name variables."""
         return QuotedNames(self.words, self.modules | self.packages)
 
     def _put(self, label: str, value: object, *, is_lenient: bool = False) -> str:
-        """Add a part; return its label, which has a number if another part has the same."""
+        """Store the digest of a value under `label`, and return the label that was used.
+
+        A label that is taken gets a number. With `is_lenient`, an object that cannot be pickled
+        counts by its type, instead of raising CannotCache.
+        """
         label = self._numbered(label)
         self.parts[label] = self.hasher.digest(value, label, is_lenient=is_lenient)
         return label
@@ -290,7 +294,10 @@ class Fingerprint:
     # -- what code finds without naming it -------------------------------------------------
 
     def _follow_unnamed(self, root: object) -> None:
-        """Add it last, because the digests in stored keys depend on the order of the parts."""
+        """Add the variables and code that `root` finds by strings, `getattr` or subclasses.
+
+        These come last, because the digests in stored keys depend on the order of the parts.
+        """
         while True:
             size = len(self.parts), len(self.words)
             self._add_quoted()
@@ -303,7 +310,7 @@ class Fingerprint:
             self._follow()
 
     def _add_quoted(self) -> None:
-        """Add the variables that queries and formulas name."""
+        """Add the variables that strings name, as ``limit`` in ``df.query("x > @limit")``."""
         quoted, namespaces = self.quoted, self.namespaces
         texts = [(text, set[str]()) for text in sorted(quoted.candidates(self.hasher.texts))]
         for function in self.functions:
@@ -365,7 +372,10 @@ class Fingerprint:
         return [each for each in values if id(each) not in self.labels and _is_in_module(each)]
 
     def _add_chosen(self, code: list[object]) -> None:
-        """Add the data that this code reads. The sources of its modules cover the rest."""
+        """Add the data that is read by `code`, which the function may pick with `getattr`.
+
+        The code itself needs no digest, because the sources of its modules cover it.
+        """
         found = _WholeFingerprint(code, self.words, at_module=self._at_module)
         for module, name in found.module_variables:
             self._add_variable(vars(module), name, module)
@@ -480,7 +490,11 @@ class Fingerprint:
             self._add_imports(names, None if is_optional else label)
 
     def _add_imports(self, names: Iterable[str], importer: str | None) -> None:
-        """Add modules by name; if `importer` needs one that is not here, raise CannotCache."""
+        """Add these imported modules to the fingerprint, by their sources or versions.
+
+        `importer` names the function that needs them, and a package that is not installed here
+        then raises CannotCache. With None, the imports are optional.
+        """
         for name in imports_in("".join(f"import {name}\n" for name in names)):
             user_modules.want([name])
             self._use_module(name, sys.modules.get(name))
@@ -532,7 +546,7 @@ class Fingerprint:
                 self._add_variable(names, name, module)
 
     def _add_module(self, name: str) -> None:
-        """Add the source of an own module and all that it imports, or a package's version."""
+        """Add a user's module by its source and its imports, or a package by its version."""
         waiting = [name]
         for each in waiting:  # it grows meanwhile
             if each in self.modules or each in MAIN_HOMES:
@@ -561,7 +575,7 @@ class Fingerprint:
             self.parts[VERSION_OF + package] = _digest(version)
 
     def _add_source(self, name: str, source: Source) -> Iterable[str]:
-        """Add the code of an own module; return the modules that it may import."""
+        """Add the source of a user's module; return the modules that it may import."""
         self._at_module(name)
         text = source.text or ""
         digest, code = _read_module(text)
@@ -576,7 +590,7 @@ class Fingerprint:
         return imported
 
     def _add_surroundings(self) -> None:
-        """Add what the code can read without referring to it."""
+        """Add the library settings, command line and environment that the code may read."""
         # A new style for the plots of the results must not make a simulation run again.
         may_draw = "matplotlib" in self.packages or not _DRAW.isdisjoint(self.words)
         for name, value in user_modules.current().settings.items():
@@ -617,7 +631,7 @@ class Fingerprint:
 
 
 class _WholeFingerprint(Fingerprint):
-    """Follows the code that `getattr` may choose, like any other."""
+    """A fingerprint that also covers, in full, the code that `getattr` may pick."""
 
     def _add_chosen(self, code: list[object]) -> None:
         for each in code:
@@ -644,7 +658,11 @@ def _check_dynamic(function: FunctionType, label: str) -> None:
 
 
 def _inherited_annotations(kind: type) -> object:
-    """Return a metaclass's annotations or a descriptor, which stored keys contain."""
+    """Return what ``kind.__annotations__`` gives for a class without its own, or None.
+
+    That may be the annotations of a metaclass, or a descriptor. Keys of earlier releases
+    contain this value, so new keys must, too.
+    """
     try:
         return kind.__annotations__
     except Exception:  # noqa: BLE001 - annotations are the user's code
@@ -668,7 +686,10 @@ def _is_users(name: str) -> bool:
 
 
 def _is_bare_folder(name: str) -> bool:
-    """Return whether a folder in an own package has no `__init__.py`, and no known module."""
+    """Return whether a dotted name is a folder without ``__init__.py`` in a user's package.
+
+    A folder that is already known as one of the user's modules does not count.
+    """
     sources = user_modules.current().sources
     if name in sources or name.partition(".")[0] not in sources:
         return False

@@ -39,7 +39,7 @@ class Answers:
         return [getattr(self, method)(*args) for method, *args in questions]
 
     def place(self) -> tuple[str, str, str]:
-        """Return the fields of a `Directories`."""
+        """Return the working directory, the home directory and the path separator here."""
         return self._here.cwd, os.path.expanduser("~"), os.sep
 
     def named(self, texts: Sequence[str], paths: Sequence[str]) -> list[Use]:
@@ -60,13 +60,16 @@ class Answers:
         return any(each.st_mtime > time_s for each in found)
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a state is the present one."""
+        """Return whether a file, folder or environment variable still has a recorded state."""
         if use[0] != VARIABLE and not self.exists(use[1]):
             self._open_folders_of(use[1])
         return self._here.has(use, state)
 
     def _open_folders_of(self, name: str) -> None:
-        """Make NFS ask its server. It remembers a missing name until its folder is opened."""
+        """Open the folders above a file, so that NFS asks its server whether the file exists.
+
+        NFS remembers that a name was missing until its folder is opened.
+        """
         for folder in reversed(Path(self._here.path(name)).parents):
             if folder not in self._opened:
                 self._opened.add(folder)
@@ -75,12 +78,19 @@ class Answers:
 
 
 def packed_questions(cwd: str, questions: Sequence[Question]) -> bytes:
-    """Return questions for an engine. With "" for `cwd`, it uses that of its tasks."""
+    """Serialize questions about files for an engine.
+
+    Relative names start at `cwd`, or with "", in the working directory of the engine's tasks.
+    """
     return marshal.dumps((cwd, [*questions]), 2)
 
 
 def packed_answers(questions: bytes, own_cwd: str) -> bytes:
-    """Answer `packed_questions`."""
+    """On an engine, answer serialized questions about files; return serialized answers.
+
+    Relative names start at `own_cwd`, unless the questions bring a directory. If anything
+    fails, the answer is the error's text.
+    """
     try:
         cwd, asked = marshal.loads(questions)
         return marshal.dumps(Answers(cwd or own_cwd).to(asked), 2)

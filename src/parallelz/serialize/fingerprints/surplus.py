@@ -20,7 +20,10 @@ CHANGE_TO, ENGINES_VERSION_OF, INITIALIZER = (
 
 
 def surplus_in(stored: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return those parts of a stored function that may have left its key."""
+    """Return the digests of a stored function that keys of 0.6.0 had, but ours may lack.
+
+    These are the changes to modules, and the versions of parallelz and of what it requires.
+    """
     labels = {label for label in stored if label.startswith(CHANGE_TO)}
     if VERSION_OF + "parallelz" in stored:
         names = distributions_behind("parallelz")
@@ -30,7 +33,10 @@ def surplus_in(stored: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def may_be_same(stored: Mapping[str, bytes], now: Mapping[str, bytes]) -> bool:
-    """Return whether a stored function may differ from this one only by surplus parts."""
+    """Return whether two functions' digests differ only in what keys of 0.6.0 had extra.
+
+    `stored` are the digests of a cached function by label, and `now` those of the present one.
+    """
     surplus = surplus_in(stored)
     differing = (k for k in stored.keys() | now.keys() if stored.get(k) != now.get(k))
     # The digest of an initializer covers versions, too.
@@ -38,5 +44,5 @@ def may_be_same(stored: Mapping[str, bytes], now: Mapping[str, bytes]) -> bool:
 
 
 def versions_in(surplus: Mapping[str, bytes], *starts: str) -> dict[str, bytes]:
-    """Return the parts whose labels begin in one of these ways."""
+    """Return the entries of `surplus` whose labels begin with one of `starts`."""
     return {label: digest for label, digest in surplus.items() if label.startswith(starts)}

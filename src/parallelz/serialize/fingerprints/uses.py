@@ -65,7 +65,9 @@ _digests: dict[bytes, bytes] = {}  # by stamp
 
 
 class Surroundings:
-    """Reads states on this host. Create another when folders may have changed.
+    """Reads the states of files, folders and environment variables on this host.
+
+    Create a new one when folders may have changed, because it remembers a listing.
 
     Parameters
     ----------
@@ -84,7 +86,7 @@ class Surroundings:
         self._guesses = itertools.count()
 
     def path(self, name: str) -> str:
-        """Return the absolute path of a name."""
+        """Return the absolute path of a file name, which may be relative to `cwd`."""
         return os.path.join(self.cwd, name) if paths.is_anchored(name) else self._prefix + name
 
     def is_ignored(self, name: str) -> bool:
@@ -106,9 +108,10 @@ class Surroundings:
     # -- what strings name -----------------------------------------------------------------
 
     def named_by(self, texts: Iterable[str], *, are_paths: bool = False) -> Iterator[Use]:
-        """Yield the files, folders and patterns that exist here under these names.
+        """Yield the files, folders and glob patterns that these strings name on this host.
 
-        Strings such as "." and "/" are too common to stand for all that they contain.
+        Strings such as "." and "/" are too common to stand for all that they contain. They
+        count only with `are_paths`, which says that the user has given them as path objects.
         """
         for text in texts:
             if not 0 < len(text) < _NAME_LENGTH_MAX or "\n" in text:
@@ -132,14 +135,20 @@ class Surroundings:
 
     @functools.cached_property
     def _names_here(self) -> frozenset[str] | None:
-        """One listing, because most strings name nothing, and NFS is slow to say so."""
+        """The case-folded names in the working directory, or None if it cannot be listed.
+
+        It is listed once, because most strings name no file, and NFS is slow to say so.
+        """
         try:
             return frozenset(map(str.casefold, os.listdir(self.cwd)))
         except OSError:
             return None
 
     def is_common(self, name: str) -> bool:
-        """Return whether a folder has files of all kinds, as the working directory does."""
+        """Return whether a folder is, or contains, the working, home or temporary directory.
+
+        Such a folder has too many unrelated files to count as the input of a task.
+        """
         path = os.path.abspath(self.path(name)).replace("//", "/")  # POSIX keeps two at first
         folder = os.path.normcase(os.path.join(path, ""))
         common = (self.cwd, _expanduser("~"), tempfile.gettempdir(), *paths.SCRATCH_FOLDERS)
@@ -160,7 +169,11 @@ class Surroundings:
         return 0 if status is None else status.st_ino
 
     def stamp(self, use: Use) -> bytes:
-        """Return a stamp that every later change alters; this may wait for a moment."""
+        """Return a cheap marker of the state of a file, folder or environment variable.
+
+        For a file's content, it has the inode, size and times. This may wait for a tick of the
+        file system's clock, so that every later change gives another marker.
+        """
         role, name = use
         if role == VARIABLE:
             return _digest([os.environ[name]]) if name in os.environ else MISSING
@@ -188,7 +201,10 @@ class Surroundings:
         return self._tail(name, status.st_size) if role == LOG else b"%d" % status.st_size
 
     def state(self, use: Use) -> State:
-        """Return the present state."""
+        """Return the present stamp and content digest of a file, folder or variable.
+
+        The digest is empty if the content does not count, or is too large to hash.
+        """
         role, name = use
         if role == CONTENT and (found := self._read(name)) is not None:
             return found
@@ -201,7 +217,7 @@ class Surroundings:
         return stamp, digest if self.stamp(use) == stamp else b""
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a state is still the present one."""
+        """Return whether a file, folder or environment variable still has a recorded state."""
         (role, name), (stamp, digest) = use, state
         if role == LOG and stamp[:1].isdigit():
             return self._tail(name, int(stamp.partition(b" ")[0])) == stamp
@@ -237,7 +253,12 @@ class Surroundings:
             yield from (each for each in found if all(map(counts, each.split(os.sep))))
 
     def _read(self, name: str, known: State | None = None) -> State | None:
-        """Return the state of a regular file; it has no digest if `known` makes it needless."""
+        """Return the stamp and content digest of a regular file, or None for anything else.
+
+        The digest is left empty if the stamp or size already shows whether the file still has
+        the state `known`. Databases give None, because closing them here would release their
+        locks.
+        """
         status = self.status(name)
         if status is None or not stat.S_ISREG(status.st_mode) or name.endswith(_DATABASES):
             return None
@@ -260,7 +281,7 @@ class Surroundings:
         return None
 
     def _stamp_of(self, name: str, status: os.stat_result) -> tuple[bytes, int]:
-        """Return the stamp of a file, and the time of its last change."""
+        """Return a file's inode, size and times as bytes, and the time of its last change."""
         changed_ns = time_of_change(self.path(name), status)
         inode = (status.st_ino ^ (status.st_ino >> 64)) % 2**64  # ReFS has 128 bits
         return _STAMP.pack(inode, status.st_size, status.st_mtime_ns, changed_ns), changed_ns
@@ -299,7 +320,10 @@ def working_directory() -> str:
 
 
 def normal(name: str) -> str:
-    """Return a name without "~", "." and needless slashes. Links decide what ".." means."""
+    """Normalize a path: expand "~", and remove "." and needless slashes.
+
+    A path with ".." keeps its form on systems where symbolic links decide what that means.
+    """
     name = _expanduser(name) if name.startswith("~") and "\0" not in name else name
     return name if ".." in name and paths.LINKS_DECIDE_PARENTS else os.path.normpath(name)
 
@@ -316,7 +340,7 @@ def _is_root(name: str) -> bool:
 
 
 def text_of_use(use: Use) -> str:
-    """Return the words for a use in a message."""
+    """Return how a message names a used file or variable, such as "a file in data"."""
     role, name = use
     kinds = {
         LISTING: "the list of files in ",

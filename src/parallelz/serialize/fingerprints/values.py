@@ -187,7 +187,11 @@ class ValueHasher:
                 del self.seen[id(value)]  # nobody can tell it from an equal copy
 
     def _has_identity(self, kind: Any) -> bool:  # noqa: ANN401 - any class
-        """Return whether equal objects can change or differ in effect, despite their hash."""
+        """Return whether it matters which of two equal, hashable objects of a class is used.
+
+        It does if they have attributes that can be set, or are correlated numbers of
+        `uncertainties`.
+        """
         if not self._is_former and "uncertainties.AffineScalarFunc" in _bases_of(kind):
             return True  # only one is correlated
         return bool(kind.__dictoffset__) and kind.__setattr__ is object.__setattr__
@@ -275,7 +279,10 @@ class ValueHasher:
             self._is_lenient = was_lenient
 
     def _check(self, value: Any) -> None:  # noqa: ANN401 - any object
-        """Note or refuse an object that stands for something outside of it."""
+        """Record a path or other object that points outside itself, or raise CannotCache.
+
+        A `Reference` and a writable memmap are refused.
+        """
         kind: Any = type(value)
         if issubclass(kind, Reference):
             raise CannotCache(
@@ -296,7 +303,7 @@ class ValueHasher:
             self.texts.add(str.__str__(value))
 
     def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401 - any object
-        """Return what an object is made of."""
+        """Return the values that stand for an object in its digest, mostly as pickle would."""
         kind: Any = type(value)
         if not self._is_former and (key := getattr(kind, "__cache_key__", None)) is not None:
             return ["__cache_key__", kind, key(value)]
@@ -337,7 +344,7 @@ def _by_content(reduce: Callable[[Any], object], value: object) -> object:
 
 
 class StepHasher(ValueHasher):
-    """Gives the same digests faster, if each list has pairs of an instruction and a value."""
+    """A faster `ValueHasher` for bytecode, whose lists are pairs of opcode and argument."""
 
     def _add_container(self, value: Any) -> None:  # noqa: ANN401 - one of `_CONTAINERS`
         if type(value) is not list:
@@ -367,7 +374,10 @@ def _is_seeded_by_system(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a function of numba
-    """Return its source and options; its pickle has a random id and machine code."""
+    """Return the Python function and the options behind a function compiled by numba.
+
+    Its pickle cannot serve for a digest, because that has a random id and machine code.
+    """
     dispatcher = getattr(compiled, "_dispatcher", compiled)
     is_fixed = getattr(compiled, "_frozen", not getattr(compiled, "_can_compile", True))
     signatures = [*map(str, dispatcher.overloads)] if is_fixed else []
@@ -376,7 +386,10 @@ def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a funct
 
 
 def _order_of(value: Any, depth: int = _ORDER_DEPTH) -> str:  # noqa: ANN401 - any object
-    """Return a text by which to sort an element of a set. A tie can only cause a miss."""
+    """Return a sort key that puts the elements of a set in the same order in each process.
+
+    Two elements with the same key can only cause a cache miss, never a wrong result.
+    """
     kind: Any = type(value)
     if kind in PLAIN_TYPES or kind is bytes:
         return plain_bytes(value).hex()
@@ -426,12 +439,18 @@ def _bases_of(kind: type) -> list[str]:
 
 
 def is_unsteady(kind: Any) -> bool:  # noqa: ANN401 - any class
-    """Return whether `steady_state` corrects the states that a class itself pickles."""
+    """Return whether equal objects of a library's class may have different pickles.
+
+    `steady_state` removes the differences, such as random ids and addresses.
+    """
     return not _STATES.keys().isdisjoint(_bases_of(kind))
 
 
 def steady_state(kind: Any, state: Any) -> object:  # noqa: ANN401 - any class and state
-    """Return the state of an object without what differs between equal ones."""
+    """Return an object's pickled state without what differs between equal objects.
+
+    An example is the random id of an xarray file manager. `kind` is the object's class.
+    """
     for base in _bases_of(kind):
         if base in _STATES:
             try:

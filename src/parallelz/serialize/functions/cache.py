@@ -98,7 +98,7 @@ class DefinitionCache:
         self._modules_alone: dict[int, Definition] = {}  # by the id of `Modules`
 
     def known(self, function: object) -> Definition | None:
-        """Return the definition of a function if nothing has changed since it was made.
+        """Return a function's cached pickle, or None if there is none or it is out of date.
 
         Any thread may call this at any time. It runs for each task.
         """
@@ -114,12 +114,15 @@ class DefinitionCache:
         return kept if kept is not None and kept.is_for(function) else None
 
     def is_large(self, function: object) -> bool:
-        """Return whether `known` compares large values for a function."""
+        """Return whether checking a function's cached pickle means comparing large values."""
         kept = self._kept_for(function)
         return kept is not None and kept.snapshot is not None and bool(kept.snapshot.large)
 
     def ids_reached_by(self, function: object) -> Set[int]:
-        """Return at least the ids of a function's members, just after its definition."""
+        """Return the ids of the mutable objects that a function refers to, and maybe more.
+
+        Call this right after `definition_of`, whose findings it reuses.
+        """
         if (kept := self._kept_for(function)) is not None:
             return set() if kept.snapshot is None else kept.snapshot.members.keys()
         key, ids = self._latest_ids
@@ -166,7 +169,7 @@ class DefinitionCache:
     def _of_object(
         self, function: Callable[..., object], define_frames: DefinePart | None
     ) -> Definition:
-        """Return the definition of anything else that can be called, such as a method."""
+        """Pickle and cache a callable that is no plain function, such as a method."""
         self._objects.pop(_key_of(function), None)
         # This keeps the object alive, so that its id is not reused.
         kept = self._watched(function, partial(is_, function), define_frames)
@@ -184,7 +187,11 @@ class DefinitionCache:
         is_for: Callable[[FunctionType], bool],
         define_frames: DefinePart | None,
     ) -> _Kept:
-        """Return a new definition, with what shows later whether it is still valid."""
+        """Pickle a function, with a snapshot that shows later whether it has changed.
+
+        `is_for` tells whether a later function object may reuse this pickle. With
+        `define_frames`, the buffers of a large pickle are sent separately.
+        """
         splitter, wrapped = Splitter(self.variables), None
         inherited.prepare_for(function)
         with collection_paused():
@@ -213,7 +220,11 @@ class DefinitionCache:
         large: Sequence[Summary] = (),
         define_frames: DefinePart | None = None,
     ) -> tuple[Definition, SentTogether]:
-        """Return a new definition, and the variables that are in it."""
+        """Pickle a function; return its definition and the versioned globals in it.
+
+        `wrapped`, if given, is pickled in its place. `large` describes large values that it
+        carries, which then need not be searched again.
+        """
         name = printable(name_of(function))
         try:
             carried = data_carried_by(function)
@@ -237,15 +248,16 @@ class DefinitionCache:
             raise SerializationError(f"function {name}, {error}") from error
 
     def _place(self, graph: Graph) -> GraphPart | None:
-        """Return the part for a global value if it is large."""
+        """Return a stand-in that sends a large global separately; None for a small one."""
         if not graph.is_large:
             return None
         return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
 
     def with_modules(self, definition: Definition, whole: Payload | None = None) -> Definition:
-        """Return a definition that includes the user's modules that it may need.
+        """Return a definition that includes the user's modules that the function may need.
 
-        `whole` is its pickle, if that lies in its parts.
+        Its pickle is searched for their names. If that pickle is sent separately, pass it as
+        `whole`.
         """
         own, pickled = self._follow_modules(), whole or definition.payload
         modules = own.needed_by(pickled.data or bytes(view_of(pickled.buffers[0])))
@@ -306,7 +318,11 @@ def _is_large(value: object) -> bool:
 
 
 def _large_carried_by(function: object, snapshot: Snapshot) -> list[Summary]:
-    """Return the large values that are pickled with a function; forks may have its closure."""
+    """Return the large values in a callable's closure, defaults, bound arguments or self.
+
+    Those of functions that forked workers have inherited are left out, because they are not
+    sent.
+    """
     if not snapshot.large:
         return []
     functions = (k for k in walk(function, is_carried=True) if type(k) is FunctionType)
@@ -340,7 +356,10 @@ def name_of(function: Callable[..., object] | Reference) -> str:
 
 @dataclass(slots=True)
 class _Kept:
-    """A definition, and everything that it was made of; by name, it has no snapshot."""
+    """A cached pickle of a function, with what is needed to tell whether it is still valid.
+
+    A function that is pickled by name has no `snapshot`.
+    """
 
     definition: Definition
     is_for: Callable[[FunctionType], bool]
@@ -355,14 +374,14 @@ class _Kept:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether changes would be noticed, and it is small enough to keep its data alive."""
+        """Whether to cache this pickle: changes would be noticed, and its data is small."""
         return self.snapshot is None or (
             self.snapshot.is_complete
             and self.snapshot.nbytes + self.definition.payload.nbytes <= _KEPT_BYTES_MAX
         )
 
     def is_unchanged(self) -> bool:
-        """Return whether it is still valid."""
+        """Return whether nothing that the pickled function refers to has changed."""
         self.is_valid = is_valid = (
             self.is_valid  # a call asks several times, and comparing may take long
             and (self.snapshot is None or self.snapshot.is_unchanged())

@@ -90,7 +90,7 @@ DefinePart = Callable[[Payload], Definition]
 
 
 class Named(NamedTuple):
-    """The content of a definition by name."""
+    """The module and name of a function that engines import, instead of getting its code."""
 
     module: str
     qualname: str
@@ -107,14 +107,17 @@ class Part:
 
 
 class GraphPart(NamedTuple):
-    """Replaces the pickle of a `Graph` that was sent earlier."""
+    """Stands in a pickle for a large value that is sent separately, and ahead of it.
+
+    With `is_copy`, each task gets its own copy of the value.
+    """
 
     definition: Definition
     is_copy: bool
 
     @property
     def digest(self) -> Digest:
-        """The digest of the part."""
+        """The digest that names the separately sent value."""
         return self.definition.digest
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -122,7 +125,11 @@ class GraphPart(NamedTuple):
 
 
 class Frames(NamedTuple):
-    """Is unpickled as a payload whose frames are in these parts, and stay in shared memory."""
+    """Stands in a pickle for a large payload whose buffers are sent separately.
+
+    `digests` name the groups of buffers. It is unpickled as that payload, and the buffers stay
+    in shared memory.
+    """
 
     data: bytes
     digests: Sequence[Digest]
@@ -136,7 +143,7 @@ def _with_frames(data: bytes, digests: Sequence[Digest]) -> Payload:
 
 
 def parts_of(graphs: Iterable[Graph]) -> list[Definition]:
-    """Return the parts that must be sent before these graphs."""
+    """Return the definitions of the large values among `graphs`, which are sent first."""
     return [each.part.definition for each in graphs if isinstance(each.part, GraphPart)]
 
 
@@ -179,21 +186,27 @@ def builtin_task(name: str) -> Definition:
 
 
 def define(name: str, pickled: Payload, parts: Iterable[Definition] = ()) -> Definition:
-    """Return the definition for a pickled function that reads these parts."""
+    """Wrap a pickled function or value as a `Definition`, which its digest names.
+
+    `parts` are the large values that it reads, which are sent separately.
+    """
     digest = digest_of([pickled.data, *map(view_of, pickled.buffers)])
     different = {part.digest: part for part in parts}
     return Definition(digest, name, pickled, tuple(different.values()))
 
 
 def define_frames(frames: Payload) -> Definition:
-    """Return the part for a group of frames."""
+    """Wrap a group of a pickle's buffers as a definition that is sent separately."""
     return define(FRAMES, frames)
 
 
 def frames_apart(
     pickled: Payload, define_part: DefinePart = define_frames
 ) -> tuple[Frames, list[Definition]]:
-    """Return what stands for a large payload in another pickle, and the parts that it needs."""
+    """Split a large payload into a small stand-in and separately sent groups of buffers.
+
+    `define_part` makes the definition of each group.
+    """
     parts = [define_part(Payload(b"", each)) for each in groups_of(pickled)]
     return Frames(pickled.data, [each.digest for each in parts]), parts
 
@@ -212,23 +225,31 @@ def with_classes(definition: Definition, classes: Iterable[PickledClass]) -> Def
 
 
 def observed(definition: Definition, expected: bytes) -> Definition:
-    """Return the definition of the same function for cached calls; see `agreement.Expected`."""
+    """Wrap a pickled function so that its tasks report the files that they use.
+
+    This is for cached calls. `expected` is a serialized `agreement.Expected`: what the client
+    assumes about the engines.
+    """
     return _wrapped(definition, partial(_Observed, expected), definition.parts)
 
 
 def with_loop_mode(
     definition: Definition, assigned: Collection[str], map_id: str
 ) -> Definition:
-    """Return the definition of the same function, whose tasks run in `LOOP_MODE`.
+    """Wrap a pickled function so that its tasks run as those of `parallelz.map` do.
 
-    The globals in `assigned` get the program's values again, once for each `map_id`.
+    They run in `LOOP_MODE`. The globals in `assigned` get the program's values again, once for
+    each `map_id`.
     """
     wrap = partial(_WithLoopMode, sorted(assigned), map_id if assigned else "")
     return _wrapped(definition, wrap, definition.parts)
 
 
 def with_program_seeds(definition: Definition, modules: Sequence[str]) -> Definition:
-    """Return the definition of the same function; see `DefinedFunction.program_seeds`."""
+    """Wrap a pickled function with the modules whose random generators the program seeded.
+
+    Engines warn if a task draws from one of these, because the seed does not reach them.
+    """
     return _wrapped(definition, partial(_WithProgramSeeds, modules), definition.parts)
 
 
@@ -238,7 +259,11 @@ def with_rows(
     shared: Payload | None,
     define_part: DefinePart = define_frames,
 ) -> Definition:
-    """Return the definition of the same function, with what its calls refer to."""
+    """Wrap a pickled function with the data from which its tasks build their arguments.
+
+    `source` says where the map's items are, and `shared` has the pickled values that many items
+    share. If that is large, `define_part` makes the definitions that send it separately.
+    """
     parts = definition.parts
     if shared is not None and shared.nbytes > VALUE_BYTES_MAX:
         frames, more = frames_apart(shared, define_part)
@@ -344,13 +369,13 @@ Their definitions are small, so an engine keeps hundreds of them.
 
 
 class Setups(Protocol):
-    """The engine's `SetupStack`."""
+    """What functions need of the engine's `SetupStack`, which runs clients' initializers."""
 
     carried: Sequence[WithSteps] | None
     module_state: Any  # a `ModuleState`, whose package builds on this one
 
     def use(self, carried: Sequence[WithSteps]) -> None:
-        """Put the setups of a task in place."""
+        """Apply the initializers and persistent values of a task, and undo those of others."""
 
 
 class DefinedFunction:
@@ -404,13 +429,13 @@ class DefinedFunction:
         self._carries_globals = False
 
     def value(self) -> object:
-        """Return the value of a part, which is the same object each time."""
+        """Unpickle this definition of a large value once, and return that object each time."""
         if self._pickled is not None:
             self._load(self._pickled)
         return self._loaded
 
     def copy(self) -> object:
-        """Return a new copy of a part that is never used with `value`."""
+        """Unpickle a new copy of this large value. Never use `value` on the same definition."""
         assert self._pickled is not None
         data, frames = self._pickled
         if not self._is_for_many:
@@ -420,13 +445,13 @@ class DefinedFunction:
         return payload.load(data, own, are_ours=True)
 
     def frames(self) -> Sequence[Buffer]:
-        """Return the frames of a part that is named `FRAMES`."""
+        """Return the buffers of a definition that only holds buffers of another pickle."""
         assert self._pickled is not None
         self._pickled = _copied_on_write(self._pickled)
         return self._pickled.buffers
 
     def load_call(self, data: bytes, buffers: Sequence[Buffer]) -> object:
-        """Unpickle the arguments of a call."""
+        """Unpickle the arguments of a call, which may name this function's large values."""
         global _parts
         before, _parts = _parts, self._parts
         try:
@@ -470,11 +495,11 @@ class DefinedFunction:
         return cast("Callable[..., object]", self._loaded)
 
     def variables(self) -> dict[str, Variable]:
-        """Return the global variables that came with it, and that tasks may change."""
+        """Return the globals that came with this function, and that tasks may change."""
         return {k: v for k, v in self._globals.injected.items() if type(v) is Variable}
 
     def inject(self) -> None:
-        """Assign the values that came with it, because another function may have others."""
+        """Set the globals that came with this function; another one may have replaced them."""
         injected, withheld = self._present
         if injected:
             self._injected_globals.inject(injected)
@@ -482,9 +507,9 @@ class DefinedFunction:
             self._injected_globals.withhold(withheld)
 
     def adopt_globals(self) -> None:
-        """Use the global values of a copy that was just unpickled, for the present task.
+        """Keep the globals of a freshly unpickled copy of the function for the present task.
 
-        Only the functions of `functools.cache` stay, with the results that they have kept.
+        Only functions of `functools.cache` are not replaced, so that they keep their results.
         """
         injected, withheld = self._globals
         namespace = self._injected_globals.namespace
@@ -534,7 +559,10 @@ class DefinedFunction:
     def _load_wrapped(
         self, pickled: Payload, setups: Setups | None, *, is_function: bool
     ) -> tuple[Any, Payload]:
-        """Return what lies inside all wrappers, and its pickle."""
+        """Unpickle the function inside all its wrappers; return it and its own pickle.
+
+        What the wrappers bring, such as modules and initializers, is applied on the way.
+        """
         # A definition that may be unpickled again must not modify its buffers.
         loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
         while (inner := self._unwrap(loaded)) is not None:
@@ -579,7 +607,10 @@ class DefinedFunction:
                 setups.module_state.use(self._patch)
 
     def _unwrap(self, loaded: object) -> Payload | None:
-        """Keep what a wrapper has brought, and return its content; None if it is no wrapper."""
+        """Record what one wrapper of the function brings, and return the pickle inside it.
+
+        Return None if `loaded` is not a wrapper.
+        """
         if type(loaded) is WithSteps:
             self._steps += (loaded._replace(function=(b"", [])),)
             return Payload(*loaded.function)
@@ -614,7 +645,10 @@ class DefinedFunction:
             _with_one_copy.add(self)
 
     def _load_again(self, pickled: Payload) -> None:
-        """Unpickle the function as it was sent. Global values stay, unless it carries some."""
+        """Unpickle a fresh copy of the function for the next task.
+
+        Its globals are kept, unless they share objects with its closure or bound arguments.
+        """
         self._loaded = None  # frees its memory first
         collect_before_load(_block_of(pickled).nbytes)
         if self._copyable:
@@ -627,7 +661,10 @@ class DefinedFunction:
 
     @contextlib.contextmanager
     def _loading(self, collected: Globals | None) -> Iterator[None]:
-        """Provide what is needed to unpickle this definition."""
+        """Within the block, let pickles find this function's namespace and large values.
+
+        The globals that they bring are recorded in `collected`, unless that is None.
+        """
         global _parts
         injected_globals = self._injected_globals
         before = use_injected_globals(injected_globals), injected_globals.collected, _parts
@@ -646,9 +683,10 @@ def _copied_on_write(pickled: Payload) -> Payload:
 
 
 def _still_shared(inner: Payload, wrapper: Payload) -> Payload:
-    """Return a wrapper's content with its shared memory, which unpickling turns into views.
+    """Return the payload `inner` with the shared-memory buffers that `wrapper` has for it.
 
-    The content is the last field of every wrapper, so it has the last frames.
+    Unpickling the wrapper has turned these into plain views. The content is the last field of
+    every wrapper, so it has the last frames.
     """
     frames = wrapper.buffers[len(wrapper.buffers) - len(inner.buffers) :]
     sizes = [each.nbytes for each in frames if isinstance(each, SharedBuffer)]
@@ -657,7 +695,10 @@ def _still_shared(inner: Payload, wrapper: Payload) -> Payload:
 
 
 def _overlaps(function: object, values: Collection[object]) -> bool:
-    """Return whether a function's carried objects overlap globals or closures of helpers."""
+    """Return whether a callable's own data shares a mutable object with its globals.
+
+    `values` are these globals. The closures of helper functions among them count, too.
+    """
     if any(type(each) is Variable and each.version == COPY for each in values):
         return True
     helpers = tuple(each for each in values if type(each) is FunctionType)
@@ -761,12 +802,15 @@ class Copyable:
         )
 
     def copy(self) -> object:
-        """Return the object as it was sent."""
+        """Return a fresh copy of the callable object as it was sent, sharing only its code."""
         return loaded_with(self._code, payload.load, *self._pickled)
 
 
 def copyable(function: object) -> Copyable | None:
-    """Return what to send instead of a callable object, or None if that would save nothing."""
+    """Wrap a callable object so that engines can copy it cheaply for each task.
+
+    Return None if tasks cannot change it, if it is large, or if it has no by-value code.
+    """
     if not may_change(function):
         return None
     file = io.BytesIO()

@@ -15,7 +15,10 @@ SHARE_MIN = 1 / 16
 
 
 def groups_of(pickled: Payload) -> list[list[Buffer]]:
-    """Return the frames in order. A large one is alone in its group, and so is the pickle."""
+    """Split a large payload's buffers into consecutive groups that are sent separately.
+
+    A large buffer is alone in its group, and so is the pickle itself.
+    """
     bytes_min = max(VALUE_BYTES_MAX, pickled.nbytes * SHARE_MIN)
     groups: list[list[Buffer]] = []
     open_bytes: int | None = None  # of the last group, if it takes further frames

@@ -39,7 +39,7 @@ def nested(pickled: payload.Payload) -> Nested:
 
 
 class Step(NamedTuple):
-    """One call that each engine makes once, before it runs a task of the client."""
+    """One initializer or persistent `push`, which an engine runs before the client's tasks."""
 
     number: int  # increases with each step of a client
     title: str  # for messages, such as "the initializer load"

@@ -44,7 +44,11 @@ class LargeValues:
         return self._unchanged(key, pickled) or self._new(key, pickled)
 
     def of_frames(self, frames: Payload) -> Definition:
-        """Return the part for a group of frames, which no object identifies, but a sample."""
+        """Return the definition for a group of a pickle's buffers, reusing an equal one.
+
+        No object identifies these buffers, so a sample of their bytes finds the earlier
+        definition.
+        """
         first = view_of(frames.buffers[0]).cast("B")
         step = first.nbytes // SAMPLE_LENGTH | 1  # odd, so that it meets each byte of numbers
         key = (FRAMES, hash((frames.nbytes, bytes(first[::step]))))
@@ -67,7 +71,7 @@ class LargeValues:
         return self._unchanged(key, pickled)
 
     def forget_argument(self, value: object) -> None:
-        """Forget the state of another object that had the same id."""
+        """Forget what was sent under this argument's id, which was that of another object."""
         self._sent.pop((ARGUMENT, id(value)), None)
 
     def _unchanged(self, key: tuple[str, int], pickled: Payload) -> Definition | None:

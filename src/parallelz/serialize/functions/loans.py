@@ -34,7 +34,11 @@ RATIO_MIN = 16
 
 
 class Offer:
-    """Pickles joint calls as links to a function and its data, which were pickled once.
+    """Pickles a map's calls as references into one copy of the function's data.
+
+    This serves a map over the parts of a global, such as the nodes of a graph. The function and
+    that data are pickled once. `members` are the mutable objects to which calls may refer, by
+    id.
 
     Parameters
     ----------
@@ -51,7 +55,11 @@ class Offer:
         self._others = {key: reached[key] for key in reached.keys() - members.keys()}
 
     def dump(self, call: Call) -> Payload | None:
-        """Return a joint call, or None unless it is small, has no code, and fits this offer."""
+        """Pickle a call whose arguments refer to the shared data by number, or return None.
+
+        None means that the call uses none or too much of that data, uses other data of the
+        function, is large, or contains by-value code.
+        """
         survey = Survey()
         survey.code_in(call)
         members = survey.members()
@@ -71,7 +79,10 @@ class Offer:
 
 
 class _Loan:
-    """A copy of a function and its members, and a second one that no task gets."""
+    """An engine's copy of a function and its data, which task after task gets to use.
+
+    A second copy, which no task gets, shows whether a task has changed the first.
+    """
 
     def __init__(self, load: Callable[[], Any]) -> None:
         self._originals = load()[1]
@@ -82,7 +93,10 @@ class _Loan:
         self._latest: tuple[list[object], Digest | None] = ([], _digest_of([]))
 
     def lend(self, numbers: Sequence[int]) -> list[object] | None:
-        """Return the function and these members, or None if a task has changed something."""
+        """Return the function and the shared objects with these indices, as one list.
+
+        Return None if an earlier task has changed the shared data.
+        """
         lent = [self._members[number] for number in numbers]
         expected = [self._latest, (lent, _digest_of([self._originals[n] for n in numbers]))]
         if self._count.bit_count() == 1:
@@ -109,7 +123,11 @@ def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list
 
 
 def _digest_of(members: list[object]) -> Digest | None:
-    """Return a digest that is equal for two copies, although each has its own functions."""
+    """Return a digest by which two unpickled copies of these objects can be compared.
+
+    By-value functions are left out, because each copy has its own. Return None if pickling
+    fails.
+    """
     hasher = Hasher()
     is_read = has_dumped(DataPickler(hasher, hasher.add_buffer), members)
     return hasher.digest() if is_read else None

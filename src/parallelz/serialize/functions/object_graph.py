@@ -72,7 +72,7 @@ class PartPlaceholder(Protocol):
 
     @property
     def digest(self) -> Digest:
-        """The digest of the part."""
+        """The digest that names the separately sent pickle."""
         ...
 
 
@@ -86,7 +86,7 @@ _MEMO_REFERENCE = re.compile(
 
 
 class _Pickle:
-    """One pass over a value, which all of its graphs with the same bases share; see `Graph`.
+    """The pickle of one value, which several `Graph` objects for that value can reuse.
 
     Parameters
     ----------
@@ -128,9 +128,11 @@ class _Pickle:
 
 
 def _other_members(known: Members, pickler: pickle.Pickler, file: io.BytesIO) -> list[object]:
-    """Return the further members that a pickler has read, in the same order for equal values.
+    """Return the mutable objects that a pickler has read, apart from the `known` ones.
 
-    Its memo is ordered by addresses, so they are sorted by how the pickler refers to them.
+    Equal values give the same order. The memo is ordered by addresses, so the objects are
+    sorted by how the pickler refers to them. `file` is the pickler's file, and is left as it
+    was.
     """
     read = objects_read_by(pickler)
     are_new = map(operator.not_, map(known.__contains__, map(id, read)))
@@ -183,17 +185,20 @@ class Graph(Variable):
         return dict(zip(self.own, itertools.count()))
 
     def links_for(self, members: Members) -> list[Link]:
-        """Return links for those of the members that are its own."""
+        """Pair each of `members` that lies inside this value with a stand-in that finds it."""
         common = sorted((self._numbers[key], key) for key in self.own.keys() & members.keys())
         return [(members[key], self.link(number)) for number, key in common]
 
     def link(self, number: int | None = None) -> object:
-        """Return what is unpickled as one of its members, or as the whole value."""
+        """Return a stand-in that is unpickled as this value's mutable object `number`.
+
+        With None, it is unpickled as the whole value.
+        """
         return made_by(_member, self, number)
 
     @property
     def is_large(self) -> bool:
-        """Whether the value is worth a part."""
+        """Whether the value is large enough to be sent separately from its function."""
         return self.pickled.nbytes > VALUE_BYTES_MAX
 
     @property
@@ -217,7 +222,9 @@ class Graph(Variable):
 
 
 class Splitter:
-    """Pickles functions and calls with their global values as graphs; a `Share`.
+    """Pickles a function or call so that each of its global values has its own pickle.
+
+    Such a separate pickle is a `Graph`. This class implements `Share`.
 
     It pickles each value only once, so it must not be used after a value has changed.
 
@@ -306,7 +313,11 @@ class Splitter:
     def _survey(
         self, obj: object, stubs: Sequence[Link], known: Sequence[Summary]
     ) -> tuple[Payload | None, Members]:
-        """Return an object's pickle, unless known values were left out, and its members."""
+        """Pickle an object once, to find its mutable objects; return the pickle and those.
+
+        `stubs` pair some objects in it with stand-ins. The `known` large values are not read,
+        and if there are any, the pickle is None.
+        """
         memo: list[object] = []
         if known:
             with contextlib.suppress(SerializationError):  # that of the whole object says more
@@ -319,7 +330,10 @@ class Splitter:
         return payload.dump(obj, self, links=stubs, memo=memo), members_in(memo)
 
     def _reset_classes(self) -> bool:
-        """Reset the classes whose variables a redefined function changed; return whether."""
+        """Reset on engines each class that a since redefined function may have changed.
+
+        Return whether any class was reset.
+        """
         variables, functions = self._variables, without_unused_methods(self._functions)
         named = (
             f.__globals__.get(k) for f in functions for k in facts_of(f.__code__).global_names
@@ -360,7 +374,11 @@ class Splitter:
         is_shared: bool = False,
         reset: int = 0,
     ) -> Graph:
-        """Return a `Graph`; the same one for the same arguments."""
+        """Pickle one value separately as a `Graph`, or return the one made earlier.
+
+        `bases` are the graphs that it shares objects with. `Graph` explains the other
+        arguments.
+        """
         is_shared = (is_shared or id(value) in self.held) and payload.may_have_bare_arrays(
             value
         )
@@ -380,9 +398,10 @@ class Splitter:
         return self._pickles[key]
 
     def _drop_cyclic(self, common: Members) -> None:
-        """Leave values to the surrounding pickle if their own code holds members of them.
+        """Do not pickle a value separately if its own code refers to objects inside it.
 
-        A class with a list of its objects is an example. Neither could be unpickled first.
+        A class with a list of its instances is an example: neither could be unpickled first.
+        `common` are the mutable objects that the values share with the surrounding pickle.
         """
         cyclic = []
         for graph in list(self._values.values()):
@@ -394,7 +413,10 @@ class Splitter:
             del self._values[key]
 
     def _connected(self, waiting: list[Members]) -> set[int]:
-        """Return the ids of the values that overlap these members, also through others."""
+        """Return the ids of the values that share mutable objects with those in `waiting`.
+
+        Values that are connected only through other values count, too. This empties `waiting`.
+        """
         values, found = self._values, set[int]()
         while waiting:
             members = waiting.pop()
@@ -406,7 +428,11 @@ class Splitter:
     def _link(
         self, common: Members, carried: Sequence[object], copies: set[int], place: PartMaker
     ) -> dict[int, Graph]:
-        """Return the final graphs of the collected values, by the ids of these.
+        """Pickle the collected values so that they keep the objects that they share.
+
+        Return their graphs by the ids of the values. `carried` is the data that each task gets
+        a copy of, and `copies` has the ids of the values that must be copied, too. `place`
+        decides whether a graph is sent separately.
 
         Parameters
         ----------
@@ -447,7 +473,10 @@ class Splitter:
         return final
 
     def _add_earlier(self, graphs: Sequence[Graph]) -> dict[int, Sent]:
-        """Add the variables of earlier functions that these overlap, and return them."""
+        """Also send the globals of earlier functions that share objects with these values.
+
+        Return what is known of those globals, by the ids of their values.
+        """
         earlier = self._variables.overlapping({id(each.value): each.own for each in graphs})
         for key in earlier.keys() - self._values.keys():
             with contextlib.suppress(Exception):  # it has changed, and cannot be pickled
@@ -456,7 +485,10 @@ class Splitter:
         return earlier
 
     def _assign_version(self, graph: Graph, *, is_linked: bool) -> None:
-        """Give a graph a version if engines should keep it."""
+        """Give a pickled value a version, if engines should keep it from task to task.
+
+        `is_linked` says whether it shares mutable objects with another global.
+        """
         if graph.version:
             return
         if graph.part is not None:
@@ -474,7 +506,10 @@ class Splitter:
 
 
 def _overlapping(values: dict[int, Members]) -> dict[int, list[int]]:
-    """Return for each value those that it overlaps, in order."""
+    """Return, for each value's id, the ids of the others that share an object with it.
+
+    `values` has the mutable objects of each value, and its order is kept.
+    """
     found: dict[int, list[int]] = {key: [] for key in values}
     for one, other in itertools.combinations(values, 2):
         if overlap(values[one], values[other]):
@@ -496,7 +531,11 @@ def _variable(
     outside: Sequence[object],
     is_fixed: bool,  # noqa: FBT001
 ) -> Variable:
-    """Return the variable with this version, which tasks may have changed, or a new one."""
+    """Return the engine's copy of a global with this version, or unpickle it with `load`.
+
+    Tasks may have changed that copy. `outside` has the objects that its pickle left out. Unless
+    `is_fixed`, the arrays directly in a new value are made read-only.
+    """
     is_kept = version not in ("", COPY)
     variable = (
         current_injected_globals().variable(version, None)

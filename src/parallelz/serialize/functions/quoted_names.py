@@ -22,7 +22,11 @@ _READ_SQL = frozenset(["duckdb", "_duckdb", "pandasql"])
 
 
 class QuotedNames:
-    """The rules for code that has these words, and uses these packages."""
+    """Finds the variables that strings such as ``"x < @limit"`` name in a function.
+
+    `words` are the identifiers in the function's code, and `packages` those that it uses. They
+    decide which kinds of strings count: queries, formulas, expressions or SQL.
+    """
 
     def __init__(self, words: Set[str], packages: Set[str]) -> None:
         self._naming = [IN_SCRIPT]  # their group is a name
@@ -40,7 +44,7 @@ class QuotedNames:
             self._naming.append(_SELECTED)
 
     def candidates(self, texts: Iterable[str]) -> list[str]:
-        """Return the strings that may name anything. This is quick for ordinary code."""
+        """Return those of the strings that may name a variable; quick for ordinary code."""
         if self._evaluated or self._naming != [IN_SCRIPT]:
             return [*texts]
         return [text for text in texts if "__main__" in text]

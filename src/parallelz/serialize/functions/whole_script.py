@@ -41,7 +41,11 @@ def with_script(
     heritage: Heritage | None,
     is_on_engines: Callable[[str], bool] | None = None,
 ) -> Any:  # noqa: ANN401
-    """Return a function that brings what this one may look up, unless forks have it.
+    """Wrap a function so that it brings the script's globals that it finds indirectly.
+
+    It may find them through `eval`, ``globals()`` or a query string. `heritage` lists what
+    forked workers have inherited, which is not sent. If nothing is needed, the function itself
+    is returned.
 
     Parameters
     ----------

@@ -43,16 +43,20 @@ _NEW: object = vars(copyreg)["__newobj__"]
 
 
 class Reduction(tuple[Any, ...]):
-    """A flat reduce value: ``(make, attributes, items, pairs, set_attributes, *args)``.
+    """How pickle would rebuild one object: its ``__reduce__`` value as a flat tuple.
 
-    `make` is None for the usual ``__new__``.
+    The form is ``(make, attributes, items, pairs, set_attributes, *args)``. `make` is None for
+    the usual ``__new__``.
     """
 
     __slots__ = ()
 
 
 def has_state(kind: type) -> bool:
-    """Return False for constants, code, and our own objects, such as results and views."""
+    """Return whether objects of a class have contents that an iterator could change.
+
+    Constants, code, and the objects of parallelz, such as results and views, do not count.
+    """
     return _has_state(kind)
 
 
@@ -67,13 +71,19 @@ def _has_state(kind: type) -> bool:
 
 
 class StateReader:
-    """Reads the present states of objects. It looks up the reducer of each class once."""
+    """Reads the state of an object: its items, or what it would give to pickle.
+
+    It looks up the reducer of each class only once.
+    """
 
     def __init__(self) -> None:
         self._readers: dict[type, Callable[[Value], State]] = {}
 
     def state_of(self, obj: Value) -> State:
-        """Return the state of an object; it may be the object itself, until it is `copied`."""
+        """Return an object's items or its flat reduce value, or None if it has neither.
+
+        A container or array is returned itself, so use `copied` to keep its present state.
+        """
         kind = type(obj)
         if kind in _CONTAINERS:
             return obj
@@ -86,7 +96,7 @@ class StateReader:
             return None
 
     def are_same(self, before: State, now: State) -> bool:
-        """Return whether an object has the same state as before."""
+        """Return whether two states of one object, both from `state_of`, show no change."""
         if type(before) is not type(now):
             return False
         if type(now) is dict:  # the same as below, without building lists
@@ -128,7 +138,7 @@ def is_array(state: State) -> bool:
 
 
 def parts_of(state: State) -> Value:
-    """Return a collection of the objects that a state refers to."""
+    """Return the items, keys and attributes in an object's state from `state_of`."""
     kind = type(state)
     if kind is dict:
         return [*state, *state.values()]
@@ -209,7 +219,7 @@ def _flat(reduced: Value) -> Reduction | None:
 
 @dataclass(frozen=True)
 class _FunctionLike:
-    """Creates a function like another one, with its own variables."""
+    """A callable that recreates `original` with other defaults and another closure."""
 
     original: FunctionType
 
@@ -240,7 +250,10 @@ _OF_CODE: dict[type, Reducer] = {
 
 
 def is_rebuilt_by_own_code(obj: object, state: State) -> bool:
-    """Return whether `rebuilt` passes the parts to code of the class, which may change them."""
+    """Return whether rebuilding an object from its state runs code of its own class.
+
+    Such code, like ``__setstate__``, may change the objects that it is given.
+    """
     if type(state) is not Reduction or type(obj) in _OF_CODE:
         return False
     make, _, _, _, setter, *args = state

@@ -62,14 +62,22 @@ def list_as_read(items: Iterable[object]) -> list[Any]:
 
 
 def rows_as_read(rows: Iterable[Row]) -> list[Row]:
-    """Read all rows, and return them as they were; see `UndoLog.rows`."""
+    """Read all tuples of arguments from an iterator, each as it was when it was read.
+
+    An object that the iterator has changed since then is replaced by a copy of its earlier
+    state.
+    """
     log = UndoLog()
     log.read(rows)
     return log.rows()
 
 
 class UndoLog:
-    """Reads rows, and records the earlier state of each object in them that changes."""
+    """Reads the items of a map from an iterator, and can undo its later changes to them.
+
+    A *row* is the tuple of arguments for one item. The log records the earlier state of each
+    object in a row that changes.
+    """
 
     def __init__(self) -> None:
         self._rows: list[Row] = []
@@ -83,7 +91,7 @@ class UndoLog:
         self._slow_s = 0.0
 
     def read(self, rows: Iterable[Row]) -> None:
-        """Read rows. If that raises an error, the log has the earlier ones."""
+        """Read tuples of arguments into the log; after an error, it keeps the earlier ones."""
         are_constants, append = self._constants.issuperset, self._rows.append
         for row in rows:
             if not are_constants(map(type, row)):
@@ -91,9 +99,10 @@ class UndoLog:
             append(row)
 
     def rows(self) -> list[Row]:
-        """Return the rows as they were read, and empty the log.
+        """Return the tuples of arguments as they were when read, and empty the log.
 
-        Pickle them before the iterator goes on, because they have its unchanged objects.
+        Pickle them before the iterator goes on, because unchanged objects in them are not
+        copies.
         """
         rows, states, changed = self._rows, self._states, set[int]()
         for key, obj in self._objects.items():
@@ -109,7 +118,7 @@ class UndoLog:
         return rows
 
     def _record(self, row: Row) -> None:
-        """Note the present states of all objects in a row."""
+        """Record the present states of all objects in the arguments of one item."""
         states, constants, reader = self._states, self._constants, self._reader
         began_s, has_repeated = time.monotonic(), False
         seen = set[int]()
@@ -152,7 +161,11 @@ class UndoLog:
 
 
 class _Restorer:
-    """Rebuilds one row from the states that its objects had when it was read."""
+    """Rebuilds the arguments of one item as they were when the iterator yielded them.
+
+    `objects` and their `states` at that time are keyed by id. `changed` has the ids of the
+    objects that have changed since.
+    """
 
     def __init__(
         self, objects: dict[int, object], states: dict[int, State], changed: set[int]
@@ -185,7 +198,7 @@ class _Restorer:
         return obj if type(obj) is tuple else self._states.get(id(obj))
 
     def _link(self, row: Row) -> None:
-        """Find out which objects of the row refer to which."""
+        """Record which objects in one item's arguments contain which others."""
         waiting: list[object] = [row]
         while waiting:
             if (key := id(obj := waiting.pop())) not in self._children:

@@ -44,20 +44,20 @@ class CopyTime:
 
 
 class CopiesNotice:
-    """Tells the user once, however many workers report their share."""
+    """Prints one notice that a map's copies are slow, however many workers report it."""
 
     def __init__(self) -> None:
         self._is_shown = False
 
     def show(self, share: float) -> None:
-        """Tell how much of a map's time the copies take."""
+        """Tell the user that copying data takes this fraction of the map's time."""
         self.write(
             f"This map spends {100 * share:.0f} % of its time on copying its data for each"
             " task. If the tasks only read that data, pass copy=False.\n"
         )
 
     def write(self, line: str) -> None:
-        """Write a line, which is no warning, so that ``-W error`` does not end the map."""
+        """Print a notice unless one was printed. It is no warning, so ``-W error`` is safe."""
         if not self._is_shown:
             self._is_shown = True
             write_safely("stderr", line)

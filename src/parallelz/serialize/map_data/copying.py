@@ -40,7 +40,7 @@ def is_plain(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
-    """Return a copy of a plain value, several times as quickly as pickle."""
+    """Copy a numpy array or pandas table that `is_plain` accepts, faster than pickle."""
     is_array = type(value) is array_type()
     if not is_array:
         return copy_of_table(value)
@@ -49,14 +49,14 @@ def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
 
 
 class Copier:
-    """Copies the rows of one map, and remembers what it learns of their classes."""
+    """Copies the arguments of one map's tasks, and caches what it learns of their classes."""
 
     def __init__(self) -> None:
         self._records = RecordReader()
         self._file, self._buffers = io.BytesIO(), list[pickle.PickleBuffer]()
 
     def copy(self, rows: list[Row]) -> list[Row]:
-        """Return one copy of these rows, with the same references between their objects.
+        """Return a deep copy of these tuples of arguments; shared objects stay shared.
 
         Arguments that hold no further objects are copied without pickle, which is faster.
         """

@@ -38,7 +38,10 @@ def is_container(kind: type) -> bool:
 
 @dataclass
 class Holder:
-    """A record that has been taken apart, so that a shared value in it can be replaced.
+    """A small container or object, split into its class and its values.
+
+    That allows a value which many items of a map share to be replaced by a placeholder. The
+    original is called a *record*.
 
     If all items are ``Job(grid, seed)`` with the same large grid, each is sent as a holder
     whose fields are a placeholder for the grid, and the seed. The worker rebuilds the `Job`.
@@ -61,7 +64,7 @@ class Holder:
     fields: Sequence[Any]
 
     def rebuilt(self, fields: list[Any]) -> object:
-        """Return the record with these fields."""
+        """Return a new container or object of the original class, with these values in it."""
         kind = self.kind
         if kind is list:
             return fields
@@ -81,13 +84,22 @@ class Holder:
 
 
 class RecordReader:
-    """Reads records. It looks at each class once, so do not keep it beyond a map."""
+    """Splits small containers, partials and ordinary objects into their values.
+
+    It looks at each class only once, so do not keep it beyond one map.
+    """
 
     def __init__(self) -> None:
         self._slots: dict[type, list[str] | None] = {}  # None: its objects are no records
 
     def holder_of(self, value: Any) -> Holder | None:  # noqa: ANN401 - any object
-        """Return a record taken apart; None for any other object."""
+        """Split a small container, `partial` or ordinary object into its class and values.
+
+        For ``Job(grid, seed)``, the `Holder` has the class `Job` and the fields ``[grid,
+        seed]``. So a map can replace a large value that its items share, and rebuild the object
+        on the worker. Return None for an object that is too long, or has its own way of
+        pickling.
+        """
         kind = type(value)
         if kind is partial and not vars(value):
             return Holder(kind, (), 0, (value.func, value.args, value.keywords))
@@ -105,10 +117,11 @@ class RecordReader:
         return Holder(kind, [*attributes, *filled], len(filled), fields)
 
     def held_by(self, value: object, is_whole: Callable[[object], bool]) -> Iterator[object]:
-        """Yield the values in an object's fields, and in the records there, nearest first.
+        """Yield the values of an object's attributes, and those inside them, nearest first.
 
-        A value for which `is_whole` is true is yielded, but not searched. There are fewer than
-        `LENGTH_MAX` values, and none if `value` is itself a tuple, list or dict.
+        Only small containers, partials and ordinary objects are searched, and none for which
+        `is_whole` is true. There are fewer than `LENGTH_MAX` values, and none if `value` is
+        itself a tuple, list or dict.
         """
         waiting = [] if type(value) in (tuple, list, dict) else [value]
         for each in islice(waiting, LENGTH_MAX):  # it grows meanwhile

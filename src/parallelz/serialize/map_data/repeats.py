@@ -19,7 +19,7 @@ SAMPLE_COUNT_MAX = 16
 
 
 def sample_count(count: int) -> int:
-    """Return how many of a map's first rows to pass to `repeated_bytes`, which reads them."""
+    """Return how many of a map's `count` items to sample when looking for repeated data."""
     return min(count, SAMPLE_COUNT_MAX, max(count // 8, 3))
 
 
@@ -47,7 +47,7 @@ def _values_in(row: Row) -> Members:
 
 
 def _added_bytes(values: Sequence[object]) -> list[int]:
-    """Return what each value adds to one pickle of all."""
+    """Pickle the values one after another with one memo; return the bytes that each adds."""
     survey, found = Survey(), []
     for value in values:
         before = survey.size.nbytes
@@ -57,7 +57,11 @@ def _added_bytes(values: Sequence[object]) -> list[int]:
 
 
 def notice_of(nbytes: int, count: int, *, copies: bool) -> str:
-    """Return the line for a map whose items each repeat so many bytes; "" if that is little."""
+    """Return a notice that each of a map's `count` items repeats `nbytes` of shared data.
+
+    Return "" if the total is small. If `copies` is true, the notice also suggests
+    ``copy=False``.
+    """
     if nbytes * count <= BYTES_MAX:
         return ""
     remedy = "pass copy=False, or make it" if copies else "make it"

@@ -73,12 +73,12 @@ class Rows:
         return SharedLoader(self._shared)
 
     def take_from(self, function: Any) -> None:  # noqa: ANN401 - any callable
-        """Take the sequences from the function that was just loaded, if it carries them."""
+        """Take the map's input sequences from its unpickled function, if that holds them."""
         if self._source.is_carried:
             self._columns = function.args[0]
 
     def forget(self) -> None:
-        """Free the copies that were kept."""
+        """Free this worker's copies of the map's inputs and shared values."""
         self._columns = self._source.columns
         vars(self).pop("_loader", None)
 
@@ -123,7 +123,11 @@ def _value_of(
     rebuilt: dict[int, object],
     value: object,
 ) -> object:
-    """Return what a placeholder or holder stands for, and any other value as it is."""
+    """Replace a placeholder by its shared value, also inside an object that was split up.
+
+    `load` returns the shared value with a given number. `loaded` and `rebuilt` remember the
+    results, so that what occurs twice stays one object. Any other value is returned as it is.
+    """
     if type(value) is SharedValue:
         if value.number not in loaded:
             loaded[value.number] = load(value.number)

@@ -56,7 +56,10 @@ DEPTH_MAX = 4
 
 @dataclass
 class SharedValue:
-    """Stands in a row for the shared value with this number."""
+    """A placeholder in a task's arguments for a value that many items of a map share.
+
+    `number` is the index of that value among the shared ones.
+    """
 
     number: int
 
@@ -73,7 +76,11 @@ def objects_in(columns: Iterable[Any]) -> list[object]:
 
 
 def repeated_in(columns: Iterable[object], count_min: int) -> Members:
-    """Return the arguments, and the fields of other arguments, that occur at least so often."""
+    """Return, by id, the objects that occur at least `count_min` times in a map's inputs.
+
+    An object counts as an item itself, or as a value in an item that is a short tuple, list or
+    dict.
+    """
     arguments = objects_in(columns)
     found = _repeated(arguments, count_min)
     records = (each for each in of_classes(arguments, is_container) if id(each) not in found)
@@ -173,7 +180,7 @@ def with_placeholders(
 
 
 def shared_numbers_in(values: Iterable[Any]) -> set[int]:
-    """Return the numbers of the placeholders in a row."""
+    """Return the indices of the shared values whose placeholders are in these arguments."""
     found: set[int] = set()
     for value in values:
         if type(value) is Holder:
@@ -226,7 +233,7 @@ class SharedPickles:
         self._buffers: list[Buffer] = []
 
     def add(self, value: object, bytes_min: int) -> None:
-        """Pickle a value, and keep the pickle if it has at least this size."""
+        """Pickle a value, and keep it as a shared one if it has at least `bytes_min` bytes."""
         memo: list[object] = []
         box = SimpleNamespace(value=value)  # inside an object, arrays arrive writable
         pickled = payload.dump((PLAIN, (box,), {}), classes=self.classes, memo=memo)
@@ -277,7 +284,10 @@ class SharedLoader:
         return own_views_of(self._buffers, are_ours=False)
 
     def original(self, number: int) -> object:
-        """Return the same copy each time. Its arrays need memory only where written."""
+        """Return this worker's single copy of the shared value with this index.
+
+        Its arrays need memory only where they are written.
+        """
         if number not in self._originals:
             data, buffers, _ = self._index[number]
             call: Any = payload.load(data, self._views[buffers], are_ours=True)
@@ -285,7 +295,10 @@ class SharedLoader:
         return self._originals[number]
 
     def copy(self, number: int) -> object:
-        """Return a new copy. Large arrays are copied only where they are written."""
+        """Return a new copy of the shared value with this index.
+
+        Large arrays are copied only where they are written.
+        """
         data, buffers, is_small_and_plain = self._index[number]
         if is_small_and_plain:
             return plain_copy(self.original(number))

@@ -44,7 +44,10 @@ SAMPLE_STEP_MIN = 32  # so that the sample takes a small part of the time for al
 
 
 class Entangled(Exception):
-    """Large shared data cannot travel apart from the rows, which also refer to parts of it."""
+    """Raised if a map's large shared data cannot be sent separately from its items.
+
+    That is so if the items also refer to parts of that data, as in ``(graph, graph.nodes[3])``.
+    """
 
 
 class Sharing(ABC):
@@ -110,9 +113,10 @@ class Sharing(ABC):
         return survey
 
     def _shared_arguments(self) -> tuple[SharedPickles, list[Row], bool]:
-        """Return the values of `_shared`, and the rows with placeholders for them, if any.
+        """Pickle the values that many items share, and put placeholders into the arguments.
 
-        The third value says whether these placeholders would separate objects.
+        Return those pickles, each item's arguments (or [] if nothing is shared), and whether
+        the placeholders would turn one object into two.
         """
         shared, records = self._shared(), dict[int, object]()
         if not shared.values:
@@ -123,7 +127,10 @@ class Sharing(ABC):
     def _safely_shared(
         self, shared: SharedPickles, rows: list[Row], *, is_entangled: bool
     ) -> tuple[SharedPickles, list[Row]]:
-        """Return what the rows can share in the end, given the result of `_shared_arguments`.
+        """Return the values that can safely be sent once, and the arguments without them.
+
+        The parameters are the result of `_shared_arguments`. Values that lie deeper in the
+        items may be added. If sharing would turn one object into two, both results are empty.
 
         Raises
         ------
@@ -196,7 +203,10 @@ class Sharing(ABC):
         return None
 
     def _add(self, shared: SharedPickles, value: object, bytes_min: int) -> bool:
-        """Pickle a shared value if that pays; return False if it cannot be pickled."""
+        """Pickle a value into `shared` if that pays; return False if pickling fails.
+
+        A pickle of less than `bytes_min` is not kept.
+        """
         if self._copies_small_arrays and _is_small_array(value):
             return True  # forks copy these without any pickle
         with comparing(self._comparison()):
@@ -250,14 +260,17 @@ def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:
-    """Yield the arguments that may have members, in groups, so that memory stays bounded."""
+    """Yield the arguments in `rows` that may hold mutable objects, in bounded groups."""
     skipped = {*SIMPLE_TYPES, SharedValue}
     objects = (each for each in chain.from_iterable(rows) if type(each) not in skipped)
     return map(list, chunked(objects, SLICE_COUNT_MAX))
 
 
 def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
-    """Return whether one row has several of the shared values that overlap others."""
+    """Return whether one item uses several shared values that overlap other ones.
+
+    Two values overlap if they contain the same mutable object.
+    """
     counts = Counter(chain.from_iterable(shared.members))
     overlapping = {
         number

@@ -33,7 +33,7 @@ class Source(NamedTuple):
     is_package: bool
 
     def is_in(self, file: str | None) -> bool:
-        """Return whether a file of this host has the same text."""
+        """Return whether a file on this host contains exactly this source text."""
         try:
             with open(file or "", "rb") as opened:
                 text = importlib.util.decode_source(opened.read())
@@ -66,7 +66,7 @@ class Bundle:
     users: weakref.WeakSet[Modules] = field(default_factory=weakref.WeakSet)
 
     def drop(self) -> None:
-        """Forget its imported modules, and the functions that use them."""
+        """Forget the modules imported from this bundle, and the functions that use them."""
         self.imported = None
         for modules in list(self.users):
             for function in list(modules.functions):
@@ -121,7 +121,7 @@ _bundles: weakref.WeakValueDictionary[Digest, Bundle] = weakref.WeakValueDiction
 
 
 def _receive(digest: Digest, packed: bytes, uploads: Mapping[str, Upload]) -> Modules:
-    """Return the modules with this digest, the same object each time."""
+    """Unpickle the user's modules that came with a function; reuse them if they are known."""
     modules = _received.get(digest)
     if modules is None:
         bundles = []

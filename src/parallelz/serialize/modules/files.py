@@ -75,9 +75,9 @@ def source_of(spec: ModuleSpec) -> Source | None:
 
 
 def has_changed(spec: ModuleSpec) -> bool:
-    """Return whether a file has changed since it was imported.
+    """Return whether a module's file has changed since the module was imported.
 
-    Python notes in its cache which state of the file it has compiled.
+    Python notes in its bytecode cache which state of the file it has compiled.
     """
     if type(spec.loader) is not SourceFileLoader or sys.dont_write_bytecode:
         return False
@@ -109,9 +109,10 @@ def source_with(spec: ModuleSpec, text: str) -> Source:
 def add_late(
     sources: dict[str, Source], wanted: Iterable[str], known: dict[str, Source]
 ) -> None:
-    """Add the user modules that others import only when their functions run.
+    """Add to `sources` the user's modules that are not imported yet, but may be needed.
 
-    Their files may change while a program is running, so they are read once, as at an import.
+    These are the `wanted` ones, and those that other modules import inside functions. Their
+    files may change while a program runs, so each is read only once, and kept in `known`.
     """
     # A module can be found only after its package.
     waiting = [each for name in wanted for each in _with_parents(name)]

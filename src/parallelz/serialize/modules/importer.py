@@ -38,7 +38,7 @@ PROGRAMS_COUNT_MAX = 16
 
 
 class Importable:
-    """The modules of clients that this process can import now.
+    """Controls which of the modules sent by clients this engine can import now.
 
     Attributes
     ----------
@@ -72,7 +72,7 @@ class Importable:
         self.settings.inherit(settings)
 
     def source_of(self, name: str) -> Source | None:
-        """Return the source that a module runs here; None if it is from the engine's file."""
+        """Return the shipped or inherited source of a module; None if it uses a local file."""
         bundle = self.placed.get(name.partition(".")[0])
         return (self._inherited if bundle is None else bundle.sources).get(name)
 
@@ -81,9 +81,9 @@ class Importable:
         self.settings.restore()
 
     def use(self, modules: Modules) -> None:
-        """Make these modules importable, and no others of clients.
+        """Make these shipped modules importable, and hide those of other programs.
 
-        The next call completes one that was interrupted.
+        If this is interrupted, the next call completes the change.
         """
         if modules is self.modules or self.started_s is None:
             return
@@ -138,7 +138,10 @@ class Importable:
         self._keep(bundle)
 
     def _has(self, bundle: Bundle, bundles: Mapping[str, Bundle]) -> bool:
-        """Return whether the engine itself has imported the same code as the client."""
+        """Return whether the engine's own import of a package has the code in `bundle`.
+
+        The packages that it uses must match, too; `bundles` has these by name.
+        """
         return all(
             self._runs(name, module, bundles[top])
             for top in (bundle.name, *bundle.uses)
@@ -155,7 +158,7 @@ class Importable:
         return source.is_in(file) and os.stat(file).st_mtime < (self.started_s or 0.0)
 
     def _keep(self, bundle: Bundle) -> None:
-        """Note that a bundle is the latest of its name; drop the modules of the oldest."""
+        """Record a version of a shipped package as the latest; unload the oldest versions."""
         kept = [each for each in self._kept.get(bundle.name, ()) if each is not bundle]
         self._kept[bundle.name] = [*kept, bundle][-STATES_COUNT_MAX:]
         for oldest in kept[: 1 - STATES_COUNT_MAX]:
@@ -166,7 +169,7 @@ importable = Importable()
 
 
 class _Finder(MetaPathFinder):
-    """Finds the modules of the bundles that are in place."""
+    """An import hook that finds the modules that the running task's client has sent."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -268,7 +271,10 @@ def renew_variables(old: Imported) -> None:
 
 
 def _newer(value: Any, old: Imported) -> object:  # noqa: ANN401 - any object
-    """Return the current version of a module, function or class of old modules."""
+    """Return the new version of a module, function or class from the `old` modules.
+
+    Any other value is returned as it is.
+    """
     # Not `isinstance`, which asks the object: the user's class may raise anything.
     kind = type(value)
     if issubclass(kind, ModuleType):

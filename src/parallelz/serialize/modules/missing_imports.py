@@ -28,7 +28,11 @@ _CLOSED_TYPES = (
 
 
 def may_lack_import(error: BaseException) -> bool:
-    """Return whether an error is of a kind that a missing registration causes."""
+    """Return whether an error may come from an import that the engine has not made.
+
+    Some imports only register an accessor or plugin. Without them, code fails with an error
+    such as AttributeError or KeyError.
+    """
     if isinstance(error, AttributeError):
         return error.name is None or type(error.obj) not in _CLOSED_TYPES
     return isinstance(error, LookupError) and not isinstance(error, IndexError)
@@ -46,7 +50,11 @@ def _imported_packages(_module_count: int) -> str:
 
 
 def note_on_imports(packages: str) -> str:
-    """Return a note for the error of an engine that has imported these packages, or ""."""
+    """Return a note for a task's error that names the script's imports the engine lacks.
+
+    `packages` lists those that the engine has imported, separated by spaces. Return "" if none
+    is missing.
+    """
     return _note_on_imports(packages, len(sys.modules), len(cells()))
 
 

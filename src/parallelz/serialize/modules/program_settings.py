@@ -77,7 +77,10 @@ def _watch_context(decimal: Module) -> Sequence[Callable[[], object]]:
 
 
 def _watch_errors(numpy: Module) -> Sequence[Callable[[], object]]:
-    """Return a function that changes with `geterr`, which itself takes longer than a call."""
+    """Return a quick function, in a list, whose value changes with ``numpy.geterr()``.
+
+    `geterr` itself would take longer than submitting a task.
+    """
     try:
         return [numpy._core.umath._extobj_contextvar.get]
     except AttributeError:  # numpy 1
@@ -405,13 +408,16 @@ _SETTINGS = {
 
 
 class ProgramSettings:
-    """The settings of this program."""
+    """Reads this program's process-wide settings, such as the precision of `decimal`."""
 
     def __init__(self) -> None:
         self._seen: list[tuple[Callable[[], object], object]] = []
 
     def have_changed(self) -> bool:
-        """Return whether any may have changed since `current`. This runs for each task."""
+        """Return whether any setting may have changed since the last call of `current`.
+
+        This runs for each task.
+        """
         for look, value in self._seen:  # noqa: SIM110 - `any` takes twice as long
             if look() != value:
                 return True
@@ -437,7 +443,7 @@ class ProgramSettings:
 
 
 def _read(name: str) -> tuple[str, object]:
-    """Return a setting of this process; None if its module is not imported or lacks it."""
+    """Return `name` and this process's settings of that module, or None if it has none."""
     try:
         return name, _SETTINGS[name].read(sys.modules[name])
     except (KeyError, AttributeError):
@@ -460,7 +466,7 @@ def _read_all() -> dict[str, object]:
 
 
 class EngineSettings:
-    """The current settings of this engine, and its previous ones."""
+    """Applies a program's library settings to this engine, and can restore the earlier ones."""
 
     def __init__(self) -> None:
         self._of_program: Settings = {}
@@ -476,7 +482,7 @@ class EngineSettings:
         _written_filters[:] = warnings.filters[: len(_read_filters(warnings))]
 
     def restore(self) -> None:
-        """Undo what tasks have set themselves, before another program's first task."""
+        """Undo the library settings that tasks have changed, before another program's task."""
         present = _read_all()
         if self._own is None:
             self._own = present
@@ -488,7 +494,7 @@ class EngineSettings:
                 _SETTINGS[name].write(sys.modules[name], expected)
 
     def override(self, overrides: Mapping[str, Override]) -> None:
-        """Use the settings that initializers have made, instead of the earlier such ones."""
+        """Apply the library settings made by initializers, replacing earlier overrides."""
         self._overrides = overrides
         self.use(self._of_program)
 

@@ -27,7 +27,7 @@ _cluster_dir: Path | None = None
 
 
 def keep_in(cluster_dir: Path | None) -> None:
-    """Set the private directory of the cluster; None: it is on another host."""
+    """Store uploads in this private directory of the cluster; None: in a temporary one."""
     global _cluster_dir
     _cluster_dir = cluster_dir
 
@@ -92,7 +92,7 @@ def _root() -> Path:
 
 @contextlib.contextmanager
 def _locked_root() -> Iterator[Path]:
-    """Create the user's directory, and lock it for a ``with`` block.
+    """Create the directory for this user's uploads, and lock it for a ``with`` block.
 
     Raises
     ------

@@ -127,7 +127,10 @@ class UserModules:
         return found & self._inside.keys()
 
     def _together(self, names: Iterable[str], arguments: tuple[str, ...]) -> Modules:
-        """Return these top-level modules and all that they use."""
+        """Bundle these top-level modules, and all that they use, with the program's settings.
+
+        `arguments` is the command line that engines put into `sys.argv`, or () to leave theirs.
+        """
         uses = {name: self._used_by(name) for name in names}
         chosen = sorted(set(uses).union(*uses.values()))
         main = getattr(sys.modules["__main__"], "__file__", None)
@@ -150,13 +153,16 @@ class UserModules:
         return Bundle(name, digest_of(covered), uses, sources, self.uploads.get(name))
 
     def with_users(self, names: Iterable[str]) -> set[str]:
-        """Return all modules of the packages of these, and of those that may use them."""
+        """Return the modules in the packages of `names`, and in packages that may use those."""
         tops = set(map(_top, names))
         users = (top for top in self._inside if top in tops or self._used_by(top) & tops)
         return {name for top in users for name in self._inside[top]}
 
     def _used_by(self, name: str) -> set[str]:
-        """Return the other top-level modules whose names occur in one, and in those, etc."""
+        """Return the user's other top-level modules that this one may use, also indirectly.
+
+        A module counts as used if its name occurs anywhere in the source.
+        """
         found = {name}
         waiting = [name]
         while waiting:

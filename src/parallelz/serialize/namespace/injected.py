@@ -48,7 +48,10 @@ class _Owned(NamedTuple):
 
 
 class Binding(NamedTuple):
-    """The value of a name, and where it comes from."""
+    """The value of one global on an engine, and who has put it there.
+
+    It has either come with a function (`is_injected`), or a program has set it, as by `push`.
+    """
 
     value: object = MISSING
     is_injected: bool = False
@@ -61,7 +64,11 @@ class Binding(NamedTuple):
 
     @property
     def is_weak(self) -> bool:
-        """Whether the value may be replaced without anybody losing it."""
+        """Whether a function that brings its own value of this global may overwrite this one.
+
+        That is so if the global is undefined, came with an earlier function, or is a leftover
+        of another client's initializer. It is not so if a user has set it, as by `push`.
+        """
         return not self.is_set or self.program == _NO_PROGRAM
 
     def as_fallback(self) -> Binding:
@@ -70,7 +77,11 @@ class Binding(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """Functions share their copies of a program's variables only within one scope."""
+    """A group of functions on an engine that share their copies of a program's globals.
+
+    Each pool has its own scope, so that pools do not see each other's changes. The client's own
+    tasks use the scope with the name "".
+    """
 
     name: str = ""
     shared_versions: frozenset[str] = frozenset()  # it has these in common with the scope ""
@@ -96,18 +107,24 @@ class InjectedGlobals:
         self._shadowed: dict[str, object] = {}  # values hidden by injected or withheld ones
 
     def adopt(self) -> None:
-        """Count all present names as injected, because a fork has them from the program."""
+        """Treat all present globals as if functions had brought them, so they can be replaced.
+
+        A fork calls this, because it has inherited them from the program.
+        """
         self._injected = dict(self.namespace)
         self.is_of_fork = True
 
     def use_scope(self, scope: Scope) -> None:
-        """Prepare for the functions of a scope."""
+        """Switch to the copies of globals that belong to a pool, or to the client itself."""
         if scope != self.scope:
             self.loans.clear()
             self.scope = scope
 
     def serve(self, program: str) -> None:
-        """Prepare for tasks of another program."""
+        """Switch to the tasks of another program, and record who has set the present globals.
+
+        The values of other programs then do not override those that its functions bring.
+        """
         self.unshadow()
         self.loans.clear()
         self.attributes.clear()
@@ -123,7 +140,7 @@ class InjectedGlobals:
         self._program = program
 
     def unshadow(self) -> None:
-        """Restore the values that users have set and that are shadowed."""
+        """Restore the globals that users had set, and that a function's values have hidden."""
         for name, value in self._shadowed.items():
             # Otherwise a task has assigned to the name.
             if self.namespace.get(name, MISSING) is self._injected.get(name, MISSING):
@@ -150,7 +167,7 @@ class InjectedGlobals:
             self._injected[name] = self.namespace[name]
 
     def binding(self, name: str) -> Binding:
-        """Return the present binding of a name."""
+        """Return the present value of a global, and who has put it there."""
         value, owned = self.namespace.get(name, MISSING), self._owned.get(name)
         is_injected = name in self._injected and value is self._injected[name]
         return Binding(
@@ -158,11 +175,11 @@ class InjectedGlobals:
         )
 
     def bindings(self) -> dict[str, Binding]:
-        """Return the bindings of all names."""
+        """Return the value and origin of every global, by name."""
         return {name: self.binding(name) for name in list(self.namespace)}
 
     def bind(self, name: str, binding: Binding) -> None:
-        """Restore a binding."""
+        """Give a global the value and origin that `binding` has saved, or delete it."""
         self.claim([name])
         if binding.value is MISSING:
             self.namespace.pop(name, None)
@@ -174,7 +191,7 @@ class InjectedGlobals:
             self._owned[name] = _Owned(binding.program, binding.value)
 
     def assigned_since(self, before: Mapping[str, Binding]) -> Iterator[str]:
-        """Yield the names that users have set or deleted since they had these `bindings`."""
+        """Yield the globals that users have set or deleted since `bindings` gave `before`."""
         # A shadowed name may have been assigned the very object that was hidden.
         self.claim([name for name in self._shadowed if self.binding(name).is_set])
         self.unshadow()
@@ -190,7 +207,11 @@ class InjectedGlobals:
 
     @contextlib.contextmanager
     def unbound(self, names: Iterable[str]) -> Iterator[None]:
-        """Delete names for a block, so that even an assignment of the same object counts."""
+        """Delete these globals during a block, so that every assignment to them is noticed.
+
+        Otherwise assigning the same object again would look like no change. Globals that a user
+        has set stay. Those that the block does not assign are restored.
+        """
         found = {name: self.binding(name) for name in names if name not in self._shadowed}
         hidden = {name: each for name, each in found.items() if each.is_weak}
         try:
@@ -217,7 +238,11 @@ class InjectedGlobals:
                 del self._owned[name]
 
     def _shadow(self, name: str, present: object) -> bool:
-        """Keep a value for later if it does not count for this program; return whether."""
+        """Set aside the `present` value of a global if another program or IPython has set it.
+
+        Return whether it was set aside, so that the caller may replace it. `unshadow` restores
+        it.
+        """
         owned = self._owned.get(name)
         is_of_other = (
             owned is not None
@@ -231,7 +256,7 @@ class InjectedGlobals:
         return False
 
     def take(self, sent: Globals) -> None:
-        """Use the values that have arrived with a function."""
+        """Set the globals that have arrived with a function, and record why others have not."""
         self.inject(sent.injected)
         self.withhold(sent.withheld)
         if self.collected is not None:
@@ -240,7 +265,7 @@ class InjectedGlobals:
 
     @contextlib.contextmanager
     def collecting(self) -> Iterator[Globals]:
-        """Collect the values that arrive meanwhile."""
+        """Yield a record of the globals that arrive with functions unpickled in the block."""
         before, self.collected = self.collected, Globals({}, {})
         try:
             yield self.collected
@@ -275,7 +300,10 @@ class InjectedGlobals:
             self.collected.injected[key] = Restored(restore)
 
     def variable(self, version: str, value: object) -> Variable:
-        """Return the variable with this version, which tasks may have changed, or a new one."""
+        """Return the engine's copy of a global with this version, or store `value` as that.
+
+        Tasks may have changed an existing copy.
+        """
         key = version if version in self.scope.shared_versions else self.scope.name + version
         known = self._variables.get(key)
         if known is None:
@@ -283,7 +311,10 @@ class InjectedGlobals:
         return known
 
     def withhold(self, reasons: Mapping[str, str]) -> None:
-        """Record why these names were not sent, and delete earlier injected values."""
+        """Record why these globals were not sent, and delete what earlier functions brought.
+
+        `reasons` has a text for each name, or "" if the program has no such variable.
+        """
         self._withheld.update(reasons)
         for name in reasons.keys() & self.namespace.keys():
             present = self.namespace[name]

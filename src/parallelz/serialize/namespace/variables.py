@@ -76,7 +76,7 @@ class Writers(NamedTuple):
 
 @dataclass
 class Sent:
-    """A value as it was last sent."""
+    """A client's record of a global's value as it was last sent, with its version."""
 
     value: object  # keeps it alive, so that its id is not reused
     members: Members
@@ -104,7 +104,12 @@ class SentVariables:
         self.reset_count = 0
 
     def version_for(self, sent: Sent, writers: Writers) -> str:
-        """Return the version of a value that is sent with functions that may modify it."""
+        """Return the version under which to send a global, and remember it.
+
+        Engines keep their copy while the version stays the same. It changes if the value has
+        changed, or if `writers` redefines a function that may have modified the value on
+        engines.
+        """
         known = self._sent.pop(id(sent.value), None)
         count = next(self._counter)
         sent.version, sent.age = f"{self._owner}/{count}", count if known is None else known.age
@@ -120,7 +125,11 @@ class SentVariables:
         return sent.version
 
     def reset_of(self, value: object, writers: Writers) -> int:
-        """Return a number that changes when engines need a fresh copy of a large value."""
+        """Return a number that changes when engines need a fresh copy of a large value.
+
+        They do if `writers`, the functions sent with it, redefine one that may have modified
+        it.
+        """
         number, earlier = self._large.get(id(value)) or (0, {})
         if writers.replace_any_of(earlier):
             self.reset_count += 1
@@ -151,7 +160,7 @@ class SentVariables:
         return found
 
     def is_latest(self, variable: Variable) -> bool:
-        """Return whether a function that is sent now would have this variable.
+        """Return whether this is still the latest version of a global that was sent.
 
         Any thread may call this at any time.
         """
@@ -164,14 +173,14 @@ class SentVariables:
 
 
 class SentTogether(NamedTuple):
-    """The variables in one definition."""
+    """The versioned globals that were pickled with one function, to check them later."""
 
     among: SentVariables
     variables: Sequence[Variable]
     reset_count: int
 
     def are_latest(self) -> bool:
-        """Return whether a function that is sent now would have the same variables."""
+        """Return whether all these globals still have the versions that they were sent with."""
         if self.reset_count != self.among.reset_count:
             return False
         return not self.variables or all(map(self.among.is_latest, self.variables))

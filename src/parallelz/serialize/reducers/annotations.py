@@ -30,7 +30,10 @@ _VALUE, _FORWARDREF, _STRING = 1, 3, 4  # of `annotationlib.Format`
 
 
 def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
-    """Return the annotations quickly; if that fails, only the function that computes them."""
+    """Return the annotations of a function or class, without any fallback for errors.
+
+    If evaluating them fails, return ``{"": owner.__annotate__}``.
+    """
     is_stored = not ARE_LAZY and type(owner) is not FunctionType
     try:
         found = vars(owner).get("__annotations__") if is_stored else owner.__annotations__

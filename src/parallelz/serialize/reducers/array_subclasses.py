@@ -25,7 +25,7 @@ def loses_attributes(kind: type) -> bool:
 
 
 def reduce_with_attributes(array: Array) -> object:
-    """Return how pickle can send such an array, with those attributes that can be pickled."""
+    """Return a reduce value for an array subclass that keeps its picklable attributes."""
     found: Any = object.__getstate__(array)  # its dict, or a pair of that and its slots
     attributes, slots = (
         {name: value for name, value in (each or {}).items() if _is_picklable(value)}

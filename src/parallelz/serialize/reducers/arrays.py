@@ -53,7 +53,10 @@ def reduce_bare_array(array: Array) -> tuple[object, ...]:
 
 
 def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, ...]:
-    """Return, for pickle, how to create an equal array, writable unless it is bare."""
+    """Return a reduce value for an array, which arrives read-only if `is_bare` is true.
+
+    Pass that for an array that is not inside an object other than a list, tuple or dict.
+    """
     if array.dtype.hasobject or not array.itemsize:
         return array.__reduce_ex__(5)  # type: ignore[no-any-return]
     reduce = reduce_small_array if array.nbytes < INLINE_BYTES_MAX else _reduce_large
@@ -65,7 +68,7 @@ def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, 
 
 
 def is_private(array: Array) -> bool:
-    """Return whether numpy owns its memory; another owner may share it with processes."""
+    """Return whether numpy owns an array's memory, so that no other process shares it."""
     return (base := array.base) is None or (type(base) is type(array) and base.base is None)
 
 
@@ -127,7 +130,10 @@ def _reduce_large(array: Array, *, is_bare: bool) -> tuple[object, ...]:
 
 
 def are_small_and_numeric(arrays: Sequence[Array], total_bytes_max: int) -> bool:
-    """Return whether `reduce_small_array` suits all, and names nothing but one function."""
+    """Return whether all arrays are small, have built-in numeric dtypes, and are unshared.
+
+    Their pickles from `reduce_small_array` then name no class, and only one function.
+    """
     sizes = [each.nbytes for each in arrays]
     return (
         max(sizes) < INLINE_BYTES_MAX
@@ -157,7 +163,7 @@ def _names_of_types() -> dict[int, str]:
 
 @functools.cache
 def number_types() -> frozenset[type]:
-    """Return the types of numpy's single numbers. It must be imported."""
+    """Return numpy's scalar types, such as `float64`. numpy must already be imported."""
     return frozenset(sys.modules["numpy"].dtype(k).type for k in _names_of_types().values())
 
 
@@ -188,7 +194,11 @@ def _make_array(
 def _make_writable_numpy_array(
     data: bytes, dtype: Array, shape: tuple[int, ...], order: Literal["C", "F"]
 ) -> Array:
-    """Its name has `payload.NUMPY_MARK`, so only such pickles are searched for bare arrays."""
+    """Unpickle a small array as a writable one.
+
+    The name of this function must contain `payload.NUMPY_MARK`, because only pickles with that
+    mark are searched for arrays to make read-only.
+    """
     return _imported_array_type()(shape, dtype, bytearray(data), 0, None, order)
 
 
@@ -213,14 +223,16 @@ def is_left_alone(view: memoryview) -> bool:
 
 
 def _is_alone(memory: Array) -> bool:
-    """Return whether only this view refers to an array."""
+    """Return whether the view `memory` holds the only reference to its base array."""
     is_view = type(memory.base) is array_type()
     is_of_owner = is_view and memory.base.base is None
     return is_of_owner and sys.getrefcount(memory.base) <= _ONE_REFERENCE
 
 
 def with_fixed_arrays(obj: object, holders: int = 0) -> object:
-    """Make the bare arrays in an object read-only after it was unpickled.
+    """Make the arrays in an unpickled object read-only, if only containers hold them.
+
+    Such an array is called *bare*: it is `obj` itself, or lies in its lists, tuples and dicts.
 
     An array may also belong to a neighbour, as in ``(model, model.weights)``. The neighbour
     keeps its writable array, and the bare array becomes a read-only view of the same memory.
@@ -238,9 +250,10 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
 
 
 def has_bare_array(level: Sequence[object], *, is_writable: bool) -> bool:
-    """Return whether objects, or their lists, tuples and dicts, have an array with this flag.
+    """Return whether there is a writable (or else read-only) array among these objects.
 
-    It looks at one level at a time, which is ten times as fast as visiting each container.
+    `is_writable` says which kind to look for. Lists, tuples and dicts are searched, too, one
+    level at a time, which is ten times as fast as visiting each container.
     """
     array, seen = array_type(), set[int]()
     while True:

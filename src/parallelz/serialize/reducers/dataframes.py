@@ -25,7 +25,11 @@ _LABELS_LENGTH_MAX = 8192  # of all labels of an axis, because the latest axes a
 
 
 def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
-    """Return the reducers, if pandas is imported. Before version 2, it would convert axes."""
+    """Return the reducers for pandas' tables and indices, by type.
+
+    The dict is empty if pandas is not imported, or is older than 2.0, which would convert the
+    axes.
+    """
     pandas = sys.modules.get("pandas")
     if pandas is None or getattr(pandas, "__version__", "0.").startswith(("0.", "1.")):
         return {}
@@ -61,7 +65,7 @@ def _is_plain_part(pandas: Pandas, part: Pandas) -> bool:
 
 
 def copy_of_table(data: Pandas) -> Pandas:
-    """Return a copy of a plain table that does not even share its labels."""
+    """Return a deep copy of a DataFrame or Series, including its index and columns."""
     made = data.copy()
     made.index = data.index.copy(deep=True)
     if data.ndim == 2:

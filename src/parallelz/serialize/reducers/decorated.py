@@ -112,7 +112,7 @@ def _set_dispatcher(dispatcher: Any, values: tuple[Any, ...]) -> None:  # noqa: 
 
 
 def reduce_dispatching_method(method: Any) -> Reduced:  # noqa: ANN401 - `singledispatchmethod`
-    """Return how to create such a method again without its cache (Python 3.13)."""
+    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13)."""
     return (_dispatching_method, (method.func, method.dispatcher))
 
 

@@ -30,7 +30,10 @@ _after_task: list[Callable[[], object]] | None = None  # None: this is no engine
 
 @contextlib.contextmanager
 def copied() -> Iterator[None]:
-    """Copy all mapped arrays that this thread pickles in the block."""
+    """Within the block, make this thread pickle each `numpy.memmap` as a copy of its data.
+
+    Otherwise a writable one is sent as the name of its file.
+    """
     token = _are_copied.set(True)
     try:
         yield
@@ -50,7 +53,7 @@ def reduce_mapped(array: Array) -> tuple[object, ...]:
 
 
 def _inode_of(filename: str | os.PathLike[str] | None) -> int | None:
-    """Return the number of a file, or None if a task cannot open it, such as a deleted one."""
+    """Return a file's inode number, or None if it has no name or has been deleted."""
     try:
         return None if filename is None else os.stat(filename).st_ino
     except FileNotFoundError:
@@ -80,7 +83,10 @@ def _map_again(filename: str, inode: int, start: int, length: int, *layout: Arra
 
 
 def close_files_in(after_task: list[Callable[[], object]]) -> None:
-    """Set the list of functions to call after each task; one is added when a file arrives."""
+    """Make this engine close the files of xarray datasets after each task.
+
+    `after_task` is the engine's list of callbacks. One is added when such a dataset arrives.
+    """
     global _after_task
     _after_task = after_task
 

@@ -22,7 +22,10 @@ _bytes_min: ContextVar[float] = ContextVar("mapped_bytes_min", default=math.inf)
 
 @contextlib.contextmanager
 def by_file(bytes_min: float) -> Iterator[None]:
-    """Pickle mapped arrays from this size on by their files; the receivers must be local."""
+    """Within the block, pickle large read-only memmaps as references to their files.
+
+    That applies from `bytes_min` on. The receivers must run on this computer.
+    """
     token = _bytes_min.set(bytes_min)
     try:
         yield
@@ -37,7 +40,10 @@ def reduce_by_file(array: Any, *, is_bare: bool) -> tuple[object, ...] | None:  
 
 
 def mapped_again(array: Any) -> Any:  # noqa: ANN401 - of numpy
-    """Return an equal array that takes memory only where it is written, or None."""
+    """Map the file behind a read-only memmap again, and return a copy-on-write array.
+
+    It takes memory only where it is written. Return None if the array has no such file.
+    """
     place = _place_of(array)
     return place and _map_numpy_array(*place)
 
@@ -95,7 +101,12 @@ def _map_numpy_array(
     strides: tuple[int, ...],
     is_bare: bool = False,  # noqa: FBT001, FBT002
 ) -> Any:  # noqa: ANN401 - of numpy
-    """Its name has `payload.NUMPY_MARK`, so that a bare array is made read-only."""
+    """Unpickle an array by mapping `length` bytes of its file from `start`, copy-on-write.
+
+    Its first item lies `before` bytes into that range. The name of this function must contain
+    `payload.NUMPY_MARK`, because only pickles with that mark are searched for arrays to make
+    read-only.
+    """
     import numpy
 
     from parallelz.system.memory.mapped_files import OpenedFile, private_view

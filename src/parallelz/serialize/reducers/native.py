@@ -39,9 +39,10 @@ _OUTSIDE_ARGS = (
 
 
 def code_of_size(code: str, itemsize: int | None) -> str:
-    """Return the code that the sender's type has here. A ``long`` has 4 bytes on Windows.
+    """Return the `struct` code for integers of the same size as the sender's type `code`.
 
-    Pickles of earlier releases have no `itemsize`.
+    A ``long`` has 4 bytes on Windows and 8 elsewhere. `itemsize` is the sender's size, or None
+    in pickles of earlier releases.
     """
     kind = code.removeprefix("@")
     if kind not in ("l", "L") or itemsize in (None, struct.calcsize(kind)):
@@ -82,7 +83,7 @@ def structure_types() -> list[type]:
 
 
 def reduce_structure(structure: object) -> object:
-    """Return how to make one of `structure_types`, if the receiver lays it out alike."""
+    """Return a reduce value for a `ctypes` structure, which checks the receiver's layout."""
     if is_handle(structure):
         return reduce_handle(structure)
     reduced: Any = structure.__reduce_ex__(5)
@@ -135,10 +136,10 @@ def is_errno(number: object) -> TypeGuard[int]:
 
 
 def reduce_os_error(error: OSError) -> object:
-    """Return how to make one of `OS_ERRORS` with the receiver's number for its cause.
+    """Return a reduce value for a built-in OSError, with its `errno` sent by name.
 
-    A reducer that is registered with `copyreg` still applies. Importing dask registers one,
-    which also sends the traceback.
+    The numbers differ between systems. A reducer that is registered with `copyreg` still
+    applies. Importing dask registers one, which also sends the traceback.
     """
     registered = copyreg.dispatch_table.get(type(error))
     kind, args, *state = cast("tuple[Any, ...]", error.__reduce__())
@@ -163,7 +164,7 @@ def _with_named_errno(args: tuple[object, ...]) -> tuple[object, ...]:
 
 
 def error_number(name: str, senders: int) -> int:
-    """Return this system's number for an error, or the sender's if it has none."""
+    """Return this system's errno for a name like "ENOENT"; if it has none, `senders`."""
     return getattr(errno, name, senders)
 
 

@@ -25,7 +25,11 @@ def reduce_path(path: Path) -> tuple[object, ...]:
 
 
 def portable_name(obj: Any) -> tuple[str, str] | None:  # noqa: ANN401 - a function or module
-    """Return the module and name of something on all systems, if it has another one here."""
+    """Return the module and name by which every system can import a function or module.
+
+    For ``posixpath.join``, that is ``("os.path", "join")``. Return None if the object is not
+    specific to this system.
+    """
     if not PORTABLE_MODULES:
         return None
     if obj is os.path:

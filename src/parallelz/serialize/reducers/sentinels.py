@@ -34,7 +34,10 @@ def _sentinel(name: str) -> object:
 
 
 def reduce_named_sentinel(sentinel: Any) -> tuple[object, ...]:  # noqa: ANN401 - of Python 3.15
-    """Like `reduce_sentinel`, for a `sentinel()` that the receiver cannot import."""
+    """Return a reduce value that keeps the identity of a Python 3.15 ``sentinel()``.
+
+    This is for one that the receiver cannot import.
+    """
     return (
         _named_sentinel,
         (name_of(sentinel), sentinel.__module__, sentinel.__name__, repr(sentinel)),
@@ -48,12 +51,12 @@ def _named_sentinel(key: str, module: str, name: str, text: str) -> object:
 
 
 def name_of(unique: object) -> str:
-    """Return the name that an object has in all processes."""
+    """Return the random id by which all processes know a sentinel or similar object."""
     return _keep(_names.get(id(unique)) or secrets.token_hex(16), unique)
 
 
 def known_as(name: str, make: Callable[[], Any]) -> Any:  # noqa: ANN401 - what it makes
-    """Return the object with this name; create it if it is new in this process."""
+    """Return the sentinel or similar object with this id; call `make` if it is new here."""
     unique = _known.get(name)
     if unique is None:
         unique = make()

@@ -63,13 +63,19 @@ warners: list[Callable[[str], object]] = []
 
 @functools.lru_cache(maxsize=1)
 def _kinds(_module_count: int) -> tuple[type, ...]:
-    """Return the classes of handles that are imported."""
+    """Return the imported classes of files, locks, sockets and other system resources.
+
+    `_module_count` only makes the cache miss after an import.
+    """
     found = (getattr(sys.modules.get(k), name, None) for k in _HANDLES for name in _HANDLES[k])
     return tuple(kind for kind in found if isinstance(kind, type))
 
 
 def home_of_handles(kind: type) -> str:
-    """Return the module of a class whose objects may be handles; "" for other classes."""
+    """Return the module that defines a class of system resources, such as files or locks.
+
+    For a subclass, that is the module of its base. Return "" for any other class.
+    """
     kinds = _kinds(len(sys.modules))
     if not issubclass(kind, kinds):
         return ""
@@ -77,7 +83,10 @@ def home_of_handles(kind: type) -> str:
 
 
 def is_handle(obj: object) -> bool:
-    """Return whether an object stands for something of the system, which no copy could."""
+    """Return whether an object is a system resource that cannot be copied, such as a lock.
+
+    Open files, sockets, queues and shared memory are such *handles*, too.
+    """
     home = home_of_handles(type(obj))
     return internals.is_shared_ctype(obj) if home == "_ctypes" else bool(home)
 
@@ -88,7 +97,10 @@ def is_reseeded(obj: object) -> bool:
 
 
 def reduce_handle(obj: Any) -> object:  # noqa: ANN401 - any handle
-    """Return how to attach to a handle, or NotImplemented."""
+    """Return a reduce value that attaches to a pipe, lock, queue or shared `ctypes` object.
+
+    Return NotImplemented for other system resources, such as open files.
+    """
     home = home_of_handles(type(obj))
     if home == "multiprocessing.connection":
         return (type(obj), (Descriptor(obj, obj.fileno()), obj.readable, obj.writable))
@@ -152,7 +164,10 @@ def attach_array(
     strides: tuple[int, ...],
     copy: tuple[Any, Any],
 ) -> object:
-    """Return an array in shared memory, or a read-only copy if that is out of reach."""
+    """Unpickle an array by attaching to shared `memory`, or else as a read-only copy.
+
+    `copy` is the reduce value of that copy, for a receiver that cannot reach the memory.
+    """
     import numpy
 
     data, _, shape, order = copy[1]
@@ -166,7 +181,7 @@ _blocks: weakref.WeakKeyDictionary[mmap.mmap, Block | None] = weakref.WeakKeyDic
 
 
 def _shared_block(memory: mmap.mmap) -> Block | None:
-    """Return the block of the user's shared memory, such as a `SharedMemory`, or None."""
+    """Return how other processes can attach to an mmap, or None if they cannot."""
     if memory not in _blocks:
         _blocks[memory] = block_of(memory)
     return _blocks[memory]
@@ -178,7 +193,10 @@ def _attach_ctype(memory: int | Block, start: int, kind: Any, length: int | None
 
 @dataclass(eq=False)
 class Descriptor:
-    """Is unpickled as a duplicate of a file descriptor, while its owner exists."""
+    """Is unpickled as a duplicate of the file descriptor `fd`, fetched from this process.
+
+    That works only while `owner`, the object that has the descriptor, exists.
+    """
 
     owner: object
     fd: int | Block  # the latter arrives as it is
@@ -209,7 +227,7 @@ class _Server:
         self._fetched: deque[object] = deque(maxlen=64)
 
     def start(self) -> None:
-        """Start to serve, unless it does already."""
+        """Start the thread that hands out file descriptors, unless it is running."""
         with self._lock:
             if self._thread is None:
                 listener = self._listen()
@@ -270,19 +288,25 @@ _servers: dict[int, _Server] = {}  # by pid, because a fork lacks the thread
 
 
 def pause_serving() -> None:
-    """Stop handing out descriptors. An engine goes on, because its results may have some."""
+    """Stop the thread from which other processes fetch this one's file descriptors.
+
+    An engine keeps it running, because its results may refer to descriptors.
+    """
     if not is_on_engine() and (server := _servers.get(os.getpid())) and not server.is_kept:
         server.stop()
 
 
 def keep_serving() -> None:
-    """Never pause if anything is on offer, because tasks of a closed client may ask for it."""
+    """Disable `pause_serving` if file descriptors have been offered to other processes.
+
+    The tasks of a closed client may still ask for them.
+    """
     if server := _servers.get(os.getpid()):
         server.is_kept |= server.has_offered
 
 
 def resume_serving() -> None:
-    """Undo `pause_serving`."""
+    """Restart the thread that hands out this process's file descriptors, if it had one."""
     if server := _servers.get(os.getpid()):
         server.start()
 

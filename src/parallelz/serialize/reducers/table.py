@@ -93,7 +93,7 @@ _GENERATORS = (
 
 
 class StandIn:
-    """Is pickled as whatever a function returns at that moment."""
+    """A placeholder that is pickled by calling `reduce`, which returns a reduce value."""
 
     __slots__ = ("_reduce",)
 
@@ -108,7 +108,7 @@ class StandIn:
 
 
 def made_by(function: Callable[..., object], *args: object) -> StandIn:
-    """Return what is unpickled as ``function(*args)``."""
+    """Return a placeholder that is unpickled as ``function(*args)``."""
     return StandIn(lambda: (function, args))
 
 
@@ -190,7 +190,10 @@ def reduce_registered(obj: object) -> tuple[object, ...]:
 
 
 def by_name(obj: object) -> tuple[object, ...] | None:
-    """Return how to import a method or a generator, or None if no module contains it."""
+    """Return a reduce value that imports a bound method or a global random generator.
+
+    An example is ``random.gauss``. Return None if no module exports the object.
+    """
     if isinstance(obj, MethodType | BuiltinFunctionType):
         owner = obj.__self__
         if isinstance(owner, ModuleType | type):
@@ -205,13 +208,19 @@ def by_name(obj: object) -> tuple[object, ...] | None:
 
 
 def by_portable_name(obj: object) -> tuple[object, ...] | None:
-    """Return how any system imports a function or module, if pickle would name this one's."""
+    """Return a reduce value that imports, say, ``posixpath.join`` as ``os.path.join``.
+
+    Return None for a function or module that is not specific to this operating system.
+    """
     where = portable_name(obj)
     return None if where is None else (import_attribute, where)
 
 
 def by_class(method: MethodType | BuiltinFunctionType) -> tuple[object, ...] | None:
-    """Return how to get a method from its object, or None if the class has another one."""
+    """Return a reduce value that gets a bound method by ``getattr(obj, name)``.
+
+    Return None if that might give another method.
+    """
     owner, name = method.__self__, method.__name__
     function = getattr(method, "__func__", None)
     attributes = getattr(owner, "__dict__", {})
@@ -274,5 +283,5 @@ def is_copied_generator(value: object) -> bool:
 
 
 def _types_of_generators() -> list[type]:
-    """Return those that are imported."""
+    """Return the classes of random generators whose libraries are imported."""
     return [kind for where in _GENERATORS if (kind := imported_class(*where))]

@@ -36,7 +36,7 @@ def _descriptor_of(tensor: Tensor) -> int | None:
 
 
 def reduce_shared_tensor(tensor: Tensor) -> object:
-    """Return how to attach to a tensor in shared memory (see `shared`), or to copy another."""
+    """Return a reduce value that attaches to a tensor in shared memory, or copies any other."""
     if is_on_engine() or not is_shared_tensor(tensor):
         return reduce_tensor(tensor)
     storage, fd = tensor.untyped_storage(), _descriptor_of(tensor)

@@ -61,7 +61,10 @@ def reduce_unsendable(obj: object) -> tuple[object, ...]:
 
 
 def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa: ANN401 - bound
-    """Return the same for a method such as ``view.map``; None for other methods."""
+    """Return the reduce tuple of a placeholder for a client's or view's method, or None.
+
+    An example is ``view.map``. None means that the method belongs to another kind of object.
+    """
     kind = type(method.__self__)
     return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None
 

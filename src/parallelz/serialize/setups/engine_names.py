@@ -35,7 +35,7 @@ _TARGET = re.compile(r"""\b(\w+)(?:\.|\[["'])(\w+)(?:["']\])?\s*=(?!=)""")
 
 
 class Setting(NamedTuple):
-    """How a name was set on engines."""
+    """A client's record of how it has set one variable on its engines, as by `push`."""
 
     known_ids: frozenset[int]  # the engines that existed then
     is_persistent: bool  # later engines get it, too
@@ -59,7 +59,10 @@ def fingerprint_of(value: object) -> _Fingerprint:
 
 
 def is_exact(fingerprint: object) -> bool:
-    """Return whether a fingerprint means the same value in every program."""
+    """Return whether a fingerprint holds the value itself, such as a number, not its id.
+
+    Only then does it mean the same value in every program.
+    """
     return isinstance(fingerprint, _Fingerprint) and fingerprint.is_value
 
 
@@ -108,11 +111,15 @@ class EngineNames:
         return self._settings.get(name)
 
     def settings(self) -> list[tuple[str, bool, object]]:
-        """Return each name that is set, whether it persists, and its fingerprint or None."""
+        """Return three values for each variable that this client has set on engines.
+
+        They are its name, whether later engines get it, too, and the fingerprint of its value
+        or None.
+        """
         return [(name, k.is_persistent, k.pushed) for name, k in self._settings.copy().items()]
 
     def note_cell(self, text: str) -> None:
-        """Note that engines run a cell."""
+        """Record the variables that a cell of source code may set when engines run it."""
         self.note_assigned(assigned_by_cell(text))
         self._note_text(text)
 
@@ -133,7 +140,7 @@ class EngineNames:
                 self.written |= attributes_set_by(each.__code__)
 
     def note_push(self, values: Mapping[str, object], *, is_persistent: bool = False) -> None:
-        """Record that these values are pushed."""
+        """Record the variables that a `push` sets; `is_persistent`: on later engines, too."""
         for key, value in values.items():
             name = key.partition(".")[0].partition("[")[0]
             pushed = fingerprint_of(value) if name == key else None
@@ -151,7 +158,10 @@ class EngineNames:
         self._note(assigned.bound, None, is_bound=True, is_persistent=is_persistent)
 
     def note_call(self, function: object, call: Call, *, is_persistent: bool = False) -> None:
-        """Record that all engines of a view make this call."""
+        """Record the variables that a call may set, which all engines of a view will run.
+
+        `is_persistent` says that it is an initializer, which later engines run, too.
+        """
         self.direct_code.add_call(function)
         while type(function) is partial:
             function = function.func

@@ -16,7 +16,10 @@ from parallelz.serialize.setups.slots import Global, Slot, State
 
 
 class Setup:
-    """What the steps of one client or pool have changed, which can be swapped in and out.
+    """What the initializers and persistent pushes of one client or pool have changed.
+
+    The engine swaps these changes in and out. Each initializer or push is a *step*, and each
+    thing that it changes, such as a global, is a *slot*.
 
     Attributes
     ----------
@@ -48,7 +51,10 @@ class Setup:
         self._entered_with: Mapping[str, Binding] = {}
 
     def take(self, changes: Iterable[tuple[Slot, State]]) -> None:
-        """Add slots to this setup, each with the earlier value that `leave` restores."""
+        """Add changed variables or objects to this setup, each with its earlier state.
+
+        `leave` restores these states.
+        """
         for slot, state in changes:
             self._outer.setdefault(slot, state)
 
@@ -58,19 +64,19 @@ class Setup:
         self.take((Global(name=name), before.get(name, Binding())) for name in changed)
 
     def release(self, names: Iterable[str]) -> None:
-        """Stop treating these names as part of the setup."""
+        """Remove these globals from this setup, so that `leave` does not undo their values."""
         for name in names:
             self._outer.pop(Global(name=name), None)
 
     def prepare(self) -> None:
-        """Save the present values of the slots that `enter` is going to overwrite."""
+        """Save the present state of everything that `enter` is going to overwrite."""
         current_injected_globals().unshadow()
         self._outer = {slot: slot.read() for slot in self._own}
         if self.is_private:
             self._entered_with = current_injected_globals().bindings()
 
     def enter(self) -> None:
-        """Write this setup's values into its slots. Call `prepare` first."""
+        """Put this setup's values into their variables and objects. Call `prepare` first."""
         for slot, state in self._own.items():
             slot.write(state)
         self.is_in_place = True

@@ -68,11 +68,11 @@ class Global(Slot):
     """A name in the engine's namespace."""
 
     def read(self) -> Binding:
-        """Return its value and its origin."""
+        """Return the global's value, and who has put it there."""
         return current_injected_globals().binding(self.name)
 
     def write(self, state: Binding) -> None:
-        """Restore its value and its origin."""
+        """Restore the global's value, and the record of who has put it there."""
         current_injected_globals().bind(self.name, state)
 
 
@@ -210,7 +210,10 @@ class Reach:
         self._environment = dict(os.environ)
 
     def add(self, modules: Iterable[ModuleType]) -> None:
-        """Include modules that the step has imported, perhaps by a computed name."""
+        """Also record the state of these modules, which the initializer has imported.
+
+        It may have done so by a computed name, which its code does not show.
+        """
         self._walk([*modules])
 
     def changes(self) -> Iterator[tuple[Slot, State]]:
@@ -330,7 +333,7 @@ def _table_of(holder: type | Mapping[str, object]) -> dict[str, object]:
 
 
 def _wrapped_by(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
-    """Return the parts of an object that cannot change itself."""
+    """Return the objects inside a tuple, `partial` or method; nothing for other objects."""
     kind = type(value)
     if kind is tuple:
         return list(value)

@@ -34,7 +34,10 @@ class _Key(NamedTuple):
 
 
 class SetupStack:
-    """All setups that an engine knows, and which are active. Only its main thread may use it.
+    """Swaps in what the initializers of a task's client or pool have set on this engine.
+
+    Those changes of one client or pool are a *setup*. Only the engine's main thread may use
+    this.
 
     Attributes
     ----------
@@ -60,7 +63,9 @@ class SetupStack:
         self._client, self.carried = client, None
 
     def use(self, carried: Sequence[WithSteps]) -> None:
-        """Activate the setups of a task, and run those of their steps that have not run here.
+        """Apply a task's initializers and persistent pushes, running those that are new here.
+
+        Each of these is a *step*. What other clients and pools have set up is undone.
 
         `carried` has the lists of steps that came with the task's function.
 
@@ -80,7 +85,11 @@ class SetupStack:
         self.carried = carried
 
     def _implied(self) -> list[Setup]:
-        """Return the setup for a task without steps of its client, such as a nested task."""
+        """Return the setup to use for a task that brings no initializers of its own client.
+
+        An example is a nested task. It gets its client's known setup, or else the latest one of
+        the same program. The list is empty if there is neither.
+        """
         if own := self._known.get(_Key(self._client, self._client)):
             return [own]
         program = program_of(self._client)
@@ -133,12 +142,16 @@ class SetupStack:
         return partial(self._arrange, list(self._active))
 
     def note_push(self, names: Iterable[str]) -> None:
-        """Make these names visible to all clients, unless a step is pushing them."""
+        """Keep pushed globals for all clients, unless a persistent push is setting them."""
         if self._active and not self._active[-1].is_running:
             self._active[0].release(names)
 
     def retain(self, clients: Collection[str], pools: Collection[str]) -> None:
-        """Free the setups of all other clients, and of the present client's other pools."""
+        """Free the setups of clients that are not in `clients`, and of closed pools.
+
+        A pool of the present client counts as closed unless it is in `pools`. Active setups
+        stay.
+        """
         for key, setup in list(self._known.items()):
             is_closed = (
                 key.owner.startswith(self._client + POOL_MARK) and key.owner not in pools
@@ -147,7 +160,7 @@ class SetupStack:
                 del self._known[key]
 
     def forget(self) -> None:
-        """Run all steps again when they are needed, because the namespace is being cleared."""
+        """Forget all setups before the namespace is cleared, so that initializers run again."""
         self._arrange([])
         self._known.clear()
 

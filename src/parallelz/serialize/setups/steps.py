@@ -40,7 +40,10 @@ Links = Sequence[tuple[str, str, int]]
 
 
 def run_step(step: Step, setup: Setup) -> None:
-    """Run a step and record its outcome. An interrupted step runs again with the next task."""
+    """Run one initializer or persistent push, and record its changes or error in `setup`.
+
+    If it is interrupted, it runs again with the next task.
+    """
     pickled_function, pickled_call = cast("Body", step.body)
     injected_globals, modules = current_injected_globals(), importable.modules or NO_MODULES
     for each in before_step:
@@ -116,14 +119,17 @@ def _claiming_changed(names: Iterable[str]) -> Iterator[None]:
 
 
 def _reach_of_push(names: Sequence[str]) -> Reach:
-    """Return the objects that names such as ``a.b`` and ``x[3]`` change."""
+    """Save the state of the objects that a push to names like ``a.b`` or ``x[3]`` changes."""
     words = re.findall(r"\w+", " ".join(name for name in names if not name.isidentifier()))
     return Reach(None, map(current_injected_globals().namespace.get, words), words)
 
 
 @contextlib.contextmanager
 def _watched(setup: Setup, find_reach: Callable[[], Reach]) -> Iterator[None]:
-    """Make the objects and settings that the block changes belong to a setup."""
+    """Record in `setup` which objects and library settings the block changes.
+
+    `find_reach` returns a copy of the state that the block could change, for comparing.
+    """
     injected_globals = current_injected_globals()
     if injected_globals.is_of_fork:  # it serves one pool, and looking at data would copy pages
         yield

@@ -54,7 +54,7 @@ class CallLoader:
 
 
 class _SharedPart(DefinedFunction):
-    """A part of which all calls get the same copy."""
+    """A large argument that is unpickled only once, so that all calls share one object."""
 
     _copy: object = None
 
@@ -67,7 +67,10 @@ class _SharedPart(DefinedFunction):
 def with_steps_of(
     stored: Definition, definition: Definition, *, only_pools: bool
 ) -> Definition:
-    """Return a definition with the initializers and persistent values of a stored one."""
+    """Return `definition` with the initializers and persistent pushes of a stored function.
+
+    With `only_pools`, only those of pools are taken.
+    """
     for wrapper in reversed([*_wrappers_of(stored)]):
         if isinstance(wrapper, WithSteps) and (POOL_MARK in wrapper.client or not only_pools):
             pickled = payload.dump(wrapper._replace(function=nested(definition.payload)))
@@ -76,14 +79,20 @@ def with_steps_of(
 
 
 def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
-    """Yield the titles of the steps that neither this client nor its pools have made."""
+    """Yield the titles of a stored function's initializers and pushes from other clients.
+
+    Those of the pools of `client` do not count as from others.
+    """
     for wrapper in _wrappers_of(stored):
         if isinstance(wrapper, WithSteps) and wrapper.client.partition(POOL_MARK)[0] != client:
             yield from (step.title for step in wrapper.steps)
 
 
 def _wrappers_of(definition: Definition) -> Iterator[WithSteps | definitions._WithClasses]:
-    """Yield the classes and steps around a function, without unpickling the function."""
+    """Yield the wrappers of a pickled function that bring classes or initializers.
+
+    The function itself is not unpickled.
+    """
     data, frames = definition.payload
     while True:
         pickled, buffers = payload.pickle_in(data, frames)
@@ -96,7 +105,7 @@ def _wrappers_of(definition: Definition) -> Iterator[WithSteps | definitions._Wi
 
 
 class _NoWrapper(Exception):
-    """The pickle is that of the function itself."""
+    """Raised to stop unpickling at the function itself, once its wrappers have been read."""
 
 
 class _WrapperUnpickler(pickle.Unpickler):

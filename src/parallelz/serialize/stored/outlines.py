@@ -85,7 +85,10 @@ class Outline:
         return ""
 
     def _of_attributes(self, kind: type) -> str:
-        """Compare what the constructors set, for a class that does not list its fields."""
+        """Return how the attributes that two classes' constructors set differ, or "".
+
+        This compares the stored class with `kind`, if they do not list their fields.
+        """
         if self.assigned is None or self.fields:
             return ""
         present = {
@@ -101,7 +104,10 @@ class Outline:
 
 
 def _only_in(one: _Assigned, other: _Assigned) -> set[str]:
-    """Return the attributes that one class sets in each object, and the other never."""
+    """Return the attributes that the constructor of class `one` sets, and `other` never.
+
+    Each class is given as the attributes that its methods assign, by the names of the methods.
+    """
     initial = {name for each in _CONSTRUCTORS for name in one.get(each, ())}
     return initial.difference(*other.values())
 
@@ -114,7 +120,7 @@ def _fields_among(listed: Iterable[object], attributes: Mapping[str, object]) ->
 
 
 class StoredClasses:
-    """The classes that a pickle contains by value; see `class_states.with_version`."""
+    """Finds and describes the classes that a parsed pickle contains by value."""
 
     def __init__(self, graph: PickleGraph) -> None:
         self.graph = graph
@@ -130,7 +136,10 @@ class StoredClasses:
         return self._nodes
 
     def outline(self, class_id: str) -> Outline | None:
-        """Return the outline of a class; None if the pickle only refers to it."""
+        """Return the name, bases and fields of a stored class, without creating it.
+
+        Return None if the pickle only refers to the class.
+        """
         node = self.nodes(until=class_id).get(class_id)
         if node is None or node.state is None:
             return None

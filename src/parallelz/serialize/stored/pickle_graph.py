@@ -18,7 +18,7 @@ _UPDATES = frozenset(["APPEND", "APPENDS", "SETITEM", "SETITEMS", "ADDITEMS", "B
 
 @dataclass(eq=False, slots=True, repr=False)
 class Node:
-    """An instruction with its operands, and the object that it creates."""
+    """One instruction of a pickle with its operands, which stands for the object it makes."""
 
     opcode: str
     code: bytes  # the instruction as it is in the pickle
@@ -54,7 +54,7 @@ class Node:
 
     @property
     def state(self) -> Node | None:
-        """What the *state setter* of a reduce tuple gets for the object."""
+        """The state that a reduce tuple's setter function gets for this object, or None."""
         setters = (each.operands[0] for each in self.updates if each.opcode == "POP")
         return next((each.call[1][1] for each in setters), None)
 

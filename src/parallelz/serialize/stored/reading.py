@@ -42,7 +42,11 @@ _copies: WeakSet[type] = WeakSet()
 
 @contextlib.contextmanager
 def own_classes() -> Iterator[None]:
-    """Make `payload.load` use this program's classes, in this thread."""
+    """Within the block, unpickle stored objects as instances of this program's classes.
+
+    A stored class is replaced by the class of the same name, if that has the same fields.
+    Otherwise a warning follows the block. This affects `payload.load`, and only in this thread.
+    """
     reader = _Reader()
     token = payload.unpickle.set(reader.loads)
     try:
@@ -61,7 +65,7 @@ def own_classes() -> Iterator[None]:
 
 
 class _Reader:
-    """Reads a pickle and those inside it.
+    """Unpickles stored data, and the pickles inside it, with this program's classes.
 
     Attributes
     ----------
@@ -108,7 +112,10 @@ class _Reader:
             ) from error
 
     def own(self, class_id: str, classes: Callable[[], StoredClasses]) -> type | None:
-        """Return this program's class for a stored one, if it has one that fits."""
+        """Return this program's class of the same name and fields as a stored one, or None.
+
+        `classes` returns the classes in the pickle, and is called only if `class_id` is new.
+        """
         outline = _outlines.get(class_id) or classes().outline(class_id)
         if outline is None:
             return None
