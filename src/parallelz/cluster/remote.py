@@ -81,7 +81,7 @@ class RemoteControl:
 
     @property
     def site(self) -> Site:
-        """Where clients find the cluster."""
+        """The host, profile and cluster id with which clients find this cluster over SSH."""
         return self._site._replace(cluster_id=self.cluster_id)
 
     @property
@@ -223,7 +223,7 @@ class RemoteControl:
     # -- inside --------------------------------------------------------------------------------
 
     def _prepare(self) -> None:
-        """Start a watcher for a new cluster, unless there is one."""
+        """Log in and start the process that will run a new cluster there, unless it exists."""
         if self.socket_dir:
             self.to_dict()  # notices if the cluster has ended
         if self._visit is None:

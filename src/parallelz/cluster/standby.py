@@ -21,7 +21,11 @@ from parallelz.transport.login.calls import Reply, encode
 
 
 def start_standby(socket_dir: str) -> subprocess.Popen[bytes]:
-    """Return a process that starts a watcher for a cluster when this process has ended."""
+    """Start a waiting shell that launches a new watcher when this process has exited.
+
+    The watcher is the process that restarts a cluster's controller and replaces its jobs.
+    `socket_dir` identifies the cluster.
+    """
     me = ProcessId.current()
     python = [*module_command(__name__), socket_dir, str(me.pid), me.started]
     command = ["/bin/sh", "-c", 'read line; exec "$@"', "standby", *python]

@@ -65,9 +65,10 @@ class _Warnings(logging.Handler):
 
 
 class Watcher:
-    """Answers requests at `address` until its cluster has ended.
+    """Runs a cluster for a program on another host, and answers that program's requests.
 
-    The main thread makes all changes, one after another. Questions do not wait for it.
+    It listens at `address` until the cluster has ended. The main thread makes all changes, one
+    after another. Requests that only read do not wait for it.
     """
 
     def __init__(self, order: Order, address: str) -> None:
@@ -269,7 +270,10 @@ class Watcher:
 
 
 def main() -> None:
-    """Read an `Order`, answer with an address or an error, and serve."""
+    """Run a watcher: read its `Order` from stdin, and serve requests for that cluster.
+
+    First write the address of its socket to stdout, or the error if it cannot start.
+    """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     logging.basicConfig(format="%(asctime)s %(process)d %(message)s")
     logging.captureWarnings(capture=True)

@@ -95,7 +95,11 @@ def _start_watcher(order: Order) -> bytes:
 
 
 def ask_watcher(address: str, request: bytes) -> bytes | None:
-    """Return the `Progress` of a request, or None if there is no such watcher on this host."""
+    """Pass an encoded `Request` to the process that runs a cluster on this host.
+
+    Return its encoded answer, a `Progress`. Return None if no such process listens at
+    `address`.
+    """
     with contextlib.suppress(EOFError, OSError):
         # After the watcher's end, another user could take the name of its directory.
         if is_private(Path(address).parent):
