@@ -175,7 +175,7 @@ class ClusterFacts(msgspec.Struct):
         )
 
     def is_that_of(self, socket_dir: str, owner_pid: int | None = None) -> bool:
-        """Return whether these facts belong to a particular cluster.
+        """Return whether this cluster file belongs to a particular cluster.
 
         Parameters
         ----------
@@ -188,7 +188,10 @@ class ClusterFacts(msgspec.Struct):
         return self.socket_dir == socket_dir and is_owner
 
     def state_of(self, launched: LaunchedFacts | None) -> str:
-        """Return the state for users: ``running``, ``ended``, ``none`` or ``unknown``."""
+        """Return the state of one of the cluster's processes, for display.
+
+        It is ``running``, ``ended``, ``unknown``, or ``none`` if there is no such process.
+        """
         if not self.is_local:
             return "running" if self.is_locked else "unknown"
         if launched is None:

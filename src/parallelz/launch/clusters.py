@@ -77,7 +77,7 @@ def clean(profile_dir: Path, *, force: bool = False) -> tuple[list[str], list[Cl
 
 
 def _name_jobs(facts: ClusterFacts) -> None:
-    """Warn of the jobs of a cluster, which stay although no file names them any more."""
+    """Warn that a cluster's batch jobs are not cancelled, although its files are removed."""
     for launched in [*facts.engine_sets.values(), facts.controller]:
         if launched and launched.details.get("jobs"):
             logger.warning(

@@ -272,7 +272,11 @@ def default_count(
 def with_room_for(
     count_max: int | None, launcher: str, options: EngineOptions
 ) -> EngineOptions:
-    """Return options for a cluster that may grow; local engines leave cores for later ones."""
+    """Return engine options for a cluster that may grow to `count_max` engines.
+
+    Each local engine then gets only its share of the cores, so that later ones have some. If
+    `count_max` is None, return the options unchanged.
+    """
     if count_max is None:
         return options
     options = msgspec.structs.replace(options, engine_count_max=count_max)

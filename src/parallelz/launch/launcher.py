@@ -82,7 +82,7 @@ class LaunchContext(NamedTuple):
     directory: str = ""  # where the program was when it first asked for engines
 
     def working_directory(self) -> str | None:
-        """Return where all engines start; None if that is unknown, or no longer exists."""
+        """Return the directory in which engines start; None if it is unknown or is gone."""
         return self.directory if self.directory and os.path.isdir(self.directory) else None
 
     def connection_file(self, role: settings.ConnectionRole) -> Path:
@@ -139,7 +139,7 @@ class Launcher(ABC):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
-        """Return these options as `Options`; raise ClusterError if they are invalid."""
+        """Convert a launcher's options to its `Options`; raise ClusterError if invalid."""
         if cls.Options is not None:
             return to_options(cls.Options, launcher_options, cls.name)
         if launcher_options:

@@ -145,7 +145,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
     # -- its end ---------------------------------------------------------------------------
 
     def take(self, job_id: str, job: Job) -> None:
-        """Update the state of its job."""
+        """Store the state of the controller's job, and log an error if the job has failed."""
         super().take(job_id, job)
         if self._was_ready and self.has_failed:
             logger.error("%s", self.explain_end())

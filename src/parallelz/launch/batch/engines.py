@@ -387,7 +387,10 @@ class BatchJobs(Launcher):
         return f"{shown}Its output: {log}"
 
     def _must_have_log(self, job: Job) -> bool:
-        """Return whether a job has failed by itself, and was told to write to its log."""
+        """Return whether a job should have left a log, so that a missing one is suspicious.
+
+        That is so if it has failed by itself, and our own script has told it where to write.
+        """
         is_ours = isinstance(self.system, BatchSystem) and not getattr(
             self._config, "template", ""
         )
@@ -509,7 +512,7 @@ class JobEngines(EngineSet, BatchJobs):
 
     @property
     def has_failed_early(self) -> bool:
-        """Whether a job has failed soon after its submission."""
+        """Whether a job has exited with an error within `EARLY_S` of its submission."""
         return any(slot.has_failed for slot in self._slots)
 
     def is_system_up(self) -> bool:

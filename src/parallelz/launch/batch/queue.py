@@ -377,7 +377,11 @@ class BatchQueue:
         return found
 
     def _unlisted_job(self, job_id: str, *, is_over: bool) -> Job | None:
-        """Return the state of a job that is not listed, or None if it may still run."""
+        """Return the state of a job that the batch system's queue no longer lists.
+
+        Ask the system's records how it has ended. If they do not say, the job counts as ended
+        if `is_over`, and otherwise the result is None.
+        """
         why = f"{self.system.name} {UNSEEN}"
         try:
             job = self._details(job_id)

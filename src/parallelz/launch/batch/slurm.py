@@ -221,7 +221,7 @@ class Slurm(BatchSystem):
 
 
 def _cluster_of(job_id: str) -> list[str]:
-    """Return the arguments that direct a command to the cluster of a job."""
+    """Return the option that directs a command to a job's Slurm cluster; [] for the default."""
     name = job_id.partition(";")[2]
     return [f"--clusters={name}"] if name else []
 

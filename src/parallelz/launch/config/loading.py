@@ -88,7 +88,7 @@ def read_file(path: Path, command: Command) -> Configuration:
 
 
 def read_given(given: Mapping[str, Mapping[str, Any]], command: Command) -> Configuration:
-    """Check and return the settings of a program."""
+    """Check and return the configuration values that a program has passed, by section."""
     return _values(Config(given), command, _refuse_given, _refuse_given)
 
 

@@ -110,7 +110,11 @@ class KubernetesJob(BatchJobs):
             log.write(f"What its pods print: {shlex.join(follow)}\n")
 
     def _choose_defaults(self) -> None:
-        """Pin the current defaults of `kubectl`, because users may change them at any time."""
+        """Store the current context and namespace of `kubectl` in the launcher's options.
+
+        Users may change these defaults while the cluster runs. If no image is given, use that
+        of this pod.
+        """
         given = self._config
         if shutil.which("kubectl") is None:
             raise ClusterError("the launcher kubernetes needs the program kubectl: install it")
@@ -217,7 +221,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         return [manifest]
 
     def _submit_successor(self, index: int) -> None:
-        """Create another Job and Secret, and delete the old ones."""
+        """Replace the ended Job by a new one with a new Secret, and delete the old ones."""
         name, ended = self._name, self._ended
         self._reopen()
         try:
@@ -261,7 +265,10 @@ class KubernetesEngines(KubernetesJob, JobEngines):
 
 
 def _with_failures(text: str, failures: Mapping[str, Job]) -> str:
-    """Append how pods have failed, each way once, because their Job does not know that."""
+    """Append to `text` how pods have failed, such as "a pod ended with exit code 1".
+
+    Pods that have failed in the same way are named together.
+    """
     ends = [
         f"a pod {how}" if count == 1 else f"each of {count} pods {how}"
         for how, count in Counter(map(describe_job_end, failures.values())).items()

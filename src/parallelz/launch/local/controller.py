@@ -148,7 +148,7 @@ class LocalController(LaunchedController, LocalProcess):
         self._close_ready_fd()
 
     def explain_end(self) -> str:
-        """Describe how it ended and why it was not restarted, with the end of its log."""
+        """Return how the controller ended and why it was not restarted, with its log's end."""
         return describe_end(self._name, self.poll(), self.log, more=self._verdict)
 
     # -- in the thread that waits ------------------------------------------------------------

@@ -56,9 +56,10 @@ ANOTHER_BEGINS = "another one begins here"  # in a log that several processes ha
 
 
 class LocalProcess(Launcher):
-    """One process and its group; the base of local controllers and sets of engines.
+    """A launcher of one local process and its process group.
 
-    It is either our child (`_spawn`) or was started by another process (`_attach`).
+    It is the base of local controllers and sets of engines. The process is either a child of
+    this one, or was started by another process.
     """
 
     _log_lines_shown = LOG_LINES_SHOWN
@@ -86,7 +87,7 @@ class LocalProcess(Launcher):
                 send_signal(self.pid, signum)
 
     def terminate(self) -> None:
-        """Ask it to exit, without waiting. Calling this again does nothing."""
+        """Ask the process to exit, without waiting. Calling this again does nothing."""
         with self._may_start:  # a replacement either exists by now, or never will
             self._is_unwanted.set()
             if not self.is_stopping:
@@ -94,7 +95,7 @@ class LocalProcess(Launcher):
                 self.signal(signal.SIGTERM)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask it to exit and wait; after `grace_s`, kill its whole process group."""
+        """Ask the process to exit, and wait; after `grace_s`, kill its process group."""
         if self.state != "running":
             return
         self.terminate()
@@ -104,7 +105,7 @@ class LocalProcess(Launcher):
             self.wait()
 
     def explain_end(self) -> str:
-        """Return how it ended and its last output, for an error."""
+        """Return how the process ended, with its last output, for an error message."""
         return describe_end(self._name, self.poll(), self.log, line_count=self._log_lines_shown)
 
     def _private_variables(self) -> dict[str, str]:

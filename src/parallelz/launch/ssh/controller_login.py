@@ -80,9 +80,9 @@ def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
 
 
 class ControllerKeeper:
-    """Keeps one controller running on another host, with one login after another.
+    """Keeps a controller running on another host, and logs in again whenever SSH breaks.
 
-    `args` come from `controller_parser`.
+    `args` are the command-line arguments, as parsed by `controller_parser`.
     """
 
     def __init__(self, options: SSHControllerOptions, args: argparse.Namespace) -> None:
@@ -153,7 +153,7 @@ class ControllerKeeper:
                 os.write(self._orders_fd, line + b"\n")
 
     def _follow(self, process: subprocess.Popen[bytes]) -> int:
-        """Serve a login until it ends; return its exit code."""
+        """Send heartbeats over an SSH login and handle its answers; return its exit code."""
         sign_s = 0.0
         while process.poll() is None:
             if time.monotonic() > sign_s:

@@ -239,7 +239,7 @@ class EnginesKeeper:
 
 
 def _write(process: subprocess.Popen[bytes], line: bytes) -> None:
-    """Send a line. If the login has ended, `_reap` notices that."""
+    """Write bytes to the stdin of an ssh process; ignore it if the process has ended."""
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError):
         process.stdin.write(line)
