@@ -24,7 +24,7 @@ NEW_TASKS_S = 1.0
 
 
 class HasTasks(Protocol):
-    """Results of every kind, also pickled ones, and futures of executors."""
+    """Anything that names tasks by `msg_ids`, such as a result or an executor's future."""
 
     @property
     def msg_ids(self) -> Sequence[str]:

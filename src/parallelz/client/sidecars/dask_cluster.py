@@ -98,7 +98,7 @@ class DaskCluster:
         return None
 
     def stop(self, targets: Targets = None) -> None:
-        """End the workers beside these engines; without workers, end all of dask."""
+        """Stop the dask workers beside these engines; if none would remain, stop dask."""
         client = None if is_all(targets) else self._connected()
         if client is not None:
             names = [int(each) for each in engines.resolve_to_list(self._connection, targets)]

@@ -134,7 +134,7 @@ class Sidecars:
 
     @property
     def late_count(self) -> int:
-        """How many sidecars wait for engines that are busy."""
+        """How many processes of dask or Ray still wait, because their engines are busy."""
         return sum(not result.ready() for result in self._late)
 
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:

@@ -143,7 +143,7 @@ class Inbox:
                 self._check_new_engines()
 
     def _check_new_engines(self) -> None:
-        """Warn if waiting tasks may run on an engine that lacks a name."""
+        """Warn if waiting tasks may run on a new engine that lacks a variable they need."""
         if self._ledger.awaited:
             self.linter.check_engines(self.pump.notices.append)
 

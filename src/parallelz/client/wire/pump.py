@@ -312,7 +312,7 @@ class Pump:
             watcher.take_end(reason)
 
     def abandon(self, reason: str) -> None:
-        """Abandon a controller that is lost and can no longer report that."""
+        """Give up on a controller that has died without a word; wake all waiting threads."""
         self.is_abandoned = True
         self.set_obstacle(self.obstacle or reason)
         self.nudge()

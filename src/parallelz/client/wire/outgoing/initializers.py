@@ -160,7 +160,8 @@ class Initializers:
         """Attach the initializers and persistent pushes to a pickled function.
 
         Engines then run those that they lack before the function. `is_trial` marks the tasks
-        that only bring a newly added one to the present engines.
+        that bring a newly added one to the present engines; these raise its original error if
+        it fails.
         """
         with self._lock:
             if self._trials:

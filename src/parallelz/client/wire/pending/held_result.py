@@ -55,7 +55,7 @@ class HeldResult(Sequence[Buffer]):
         return self.buffers[index]
 
     def refer_to(self, data: bytes, buffers: Sequence[Buffer]) -> None:
-        """Stand for this payload from now on."""
+        """Make this object stand for another pickled result, as after its task ran again."""
         marker = first_marker(buffers)
         self.data, self.buffers, self.loss = data, [*buffers], ""
         self.key, self.nbytes = ("", 0) if marker is None else marker[:2]

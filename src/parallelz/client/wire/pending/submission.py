@@ -284,10 +284,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return 1 if self.several is None else len(self.several)
 
     def track_buffers(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
-        """Call `on_free`, from any thread, whenever the user may modify one of these again.
+        """Call `on_free` whenever one of these argument buffers is no longer needed.
 
-        Buffers are kept until the controller has acknowledged them. Everything that needs a
-        buffer refers to the same object. So a weak reference shows when it is free.
+        The user may then change that buffer again. The call may come from any thread. A buffer
+        is kept until the controller has acknowledged it, and a weak reference shows when that
+        has happened.
         """
         for buffer in buffers:
             if isinstance(buffer, memoryview):  # anything else is a copy already
@@ -296,7 +297,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     @property
     def is_sent(self) -> bool:
-        """Whether all buffers among the arguments may be changed."""
+        """Whether all buffers among the arguments were sent, so the user may change them."""
         return all(buffer() is None for buffer in self.sending or ())
 
     @property
