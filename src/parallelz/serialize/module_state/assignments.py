@@ -45,7 +45,7 @@ class Code:
 
     @cached_property
     def _by_value(self) -> dict[int, list[FunctionType]]:
-        """The functions by the ids of their variables' values, and of their cells."""
+        """For the id of each object or closure cell, the functions that refer to it."""
         by_value = defaultdict(list)
         for function in self.functions:
             cells = function.__closure__ or ()
@@ -67,7 +67,7 @@ class Code:
         return [*dict.fromkeys(naming + holding)]
 
     def reads(self, change: Change) -> bool:
-        """Return whether the code may read what has changed."""
+        """Return whether these functions may read the changed variable or attribute."""
         if self.users_of(change):
             return True
         # Naming a class reads none of its attributes, but ``Model()`` runs ``Model.__init__``.
@@ -102,9 +102,10 @@ class Code:
         return [helper for helper in helpers if _may_set_flag(helper, change.place[1])]
 
     def _is_unused_setter(self, function: FunctionType, change: Change) -> bool:
-        """Return whether only an assignment calls a method, and the code has none that would.
+        """Return whether `function` is a setter that none of these functions would trigger.
 
-        Tasks that merely read ``settings["on"]`` seem to reach ``__setitem__``, too.
+        A setter is ``__setattr__``, ``__setitem__`` or that of a property. Tasks that merely
+        read ``settings["on"]`` seem to reach ``__setitem__``, too, but do not make the change.
         """
         name = function.__name__
         member = _member_of(change.node.value, name)
@@ -186,7 +187,10 @@ def _assigns_cell(function: FunctionType, cell: CellType) -> bool:
 
 
 def _may_be_holder(owner: str, function: FunctionType, change: Change) -> bool:
-    """Return whether `owner` in ``owner.name = ...`` may be the object that has changed."""
+    """Return whether `owner` in ``owner.name = ...`` may be the object that has changed.
+
+    `owner` is the name of a variable in `function`, or `GLOBAL` if it assigns a global.
+    """
     holder = change.node.value
     if owner == GLOBAL:  # two modules may each have a ``verbose``
         return function.__globals__ is places.instance_dict_of(holder)
@@ -218,7 +222,10 @@ def _changes_existing(function: FunctionType, holder: object) -> bool:
 
 
 def _fills(function: FunctionType, change: Change) -> bool:
-    """Return whether a function may change a container, other than by a constant key."""
+    """Return whether a function may fill the changed container, as by ``memo[x] = y``.
+
+    Assignments to a constant key, such as ``options["dt"] = 2``, do not count for a dict.
+    """
     facts = facts_of(function.__code__)
     holder = change.node.value
     adds = _COMPUTED_KEY in facts.assignments or not facts.words.isdisjoint(_ADDING)

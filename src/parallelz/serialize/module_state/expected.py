@@ -69,7 +69,11 @@ def expected_digests(
 
 
 def _is_uncertain(module: str, snapshot: Snapshot | None) -> bool:
-    """Return whether an engine's import may give other values than the program's has."""
+    """Return whether an engine's import of a module may give other values than the program's.
+
+    That is so if its snapshot was not taken at its import, or if the program had changed other
+    modules before that import.
+    """
     is_imported = module in user_modules.current().sources and module in sys.modules
     if not is_imported or goes_by_value(module):
         return False

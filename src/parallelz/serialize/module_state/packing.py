@@ -40,7 +40,7 @@ Ranks = dict[Change, Rank]
 
 
 def grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
-    """Split changes by a key, such as their module, and keep their order."""
+    """Group changes to modules by ``key_of(change)``, such as their module, in order."""
     groups: dict[str, Ranks] = {}
     for change, rank in ranks.items():
         groups.setdefault(key_of(change), {})[change] = rank
@@ -48,14 +48,14 @@ def grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
 
 
 class Dump(NamedTuple):
-    """Pickled edits."""
+    """A pickled list of changes to modules, with its digest."""
 
     digest: Digest
     pickled: Nested
 
     @property
     def nbytes(self) -> int:
-        """Its size."""
+        """The size of the pickle and its buffers, in bytes."""
         return payload.Payload(*self.pickled).nbytes
 
 
@@ -99,7 +99,7 @@ class Packer:
         Packer._latest = self._reusable
 
     def errors_among(self, ranks: Ranks) -> dict[Change, str]:
-        """Return the changes that cannot be sent, and why."""
+        """Return those of these changes to modules that cannot be pickled, each with why."""
         by_label = grouped(ranks, lambda change: change.label)
         errors = {}
         for labelled in filter(self._error_of, by_label.values()):
@@ -117,7 +117,7 @@ class Packer:
         return ""
 
     def sizes(self) -> dict[str, int]:
-        """Return the sizes of the variables that were pickled, by their labels."""
+        """Return the size in bytes of each pickled variable, by labels like ``config.N``."""
         sizes = {}
         for dump, edits in self._dumps.values():
             label, *others = {edit.label for edit in edits}
@@ -126,7 +126,7 @@ class Packer:
         return sizes
 
     def dump(self, ranks: Ranks) -> Dump:
-        """Return pickled edits; raise any error if they would not work on an engine."""
+        """Pickle these changes to modules; raise an error if they cannot work on an engine."""
         edits = [_edit_of(change, rank) for change, rank in ranks.items()]
         slot = tuple((change.key, rank) for change, rank in ranks.items())
         key = (slot, *(id(edit.value) for edit in edits))

@@ -98,7 +98,10 @@ class _Unpickler(pickle.Unpickler):
 
 
 def load_edits(pickled: Nested) -> list[Edit]:
-    """Return edits with values that tasks may change. This imports the modules they name."""
+    """Unpickle a list of changes to modules, importing the modules that they name.
+
+    The values in it are writable, because tasks may change them.
+    """
     stream, buffers = payload.pickle_in(*pickled)
     edits: list[Edit] = _Unpickler(io.BytesIO(stream), buffers=buffers).load()
     return edits

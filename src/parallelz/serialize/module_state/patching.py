@@ -39,7 +39,9 @@ class _Written(NamedTuple):
 
 
 class ModuleState:
-    """Applies one patch at a time to the modules of this engine, and can undo it.
+    """Applies a program's changes to this engine's modules, and can undo them.
+
+    The changes that come with one map are a *patch*. Only one patch is applied at a time.
 
     Attributes
     ----------
@@ -212,7 +214,11 @@ class ModuleState:
                 places.write(holder, edit.place, edit.value)
 
     def _altered_among(self, edits: list[tuple[object, Edit]]) -> set[int]:
-        """Return the ids of the values to replace that this engine has changed in place."""
+        """Return the ids of the objects that `edits` would replace, and that changed in place.
+
+        Such a change was made on this engine, after the import. Each edit comes with the object
+        into which it writes.
+        """
         readings: snapshots.Readings = {}
         values = (places.read(holder, edit.place) for holder, edit in edits)
         nodes = filter(None, map(snapshots.node_of, values))
@@ -262,7 +268,10 @@ class ModuleState:
         del self._applied[name]
 
     def _compare(self, name: str, patch: Patch) -> None:
-        """Check a module whose import here may not have matched the program's."""
+        """Warn if a module's variables here differ from the program's, despite the patch.
+
+        They are compared only if the engine may have imported the module under other settings.
+        """
         self._compared.add(name)
         state = patch.states.get(name)
         is_incomplete = state is not None and INCOMPLETE in state

@@ -32,9 +32,10 @@ class ProgramCode:
         self._snapshots, self._tasks, self._mapped_name = compared, tasks, mapped_name
 
     def assigns(self, change: Change) -> bool:
-        """Return whether the program assigns or fills the variable, or sets its attributes.
+        """Return whether the program's own code sets or fills the changed variable.
 
-        Only names are compared, so the answer may be True for a namesake.
+        Setting an attribute of its value counts, too. Only names are compared, so the answer
+        may be True for a namesake.
         """
         names = {change.names[-1]}
         if type(change.value) is not dict:
@@ -81,7 +82,10 @@ class ProgramCode:
 
     @cached_property
     def unreached_by_word(self) -> dict[str, list[FunctionType]]:
-        """The functions of modules that the tasks do not seem to call, by the names in them."""
+        """For each name, the functions of modules that use it and that tasks do not call.
+
+        That is judged from the tasks' code, so a task may still reach one through `getattr`.
+        """
         by_word = defaultdict(list)
         for function in self._unreached:
             for word in function.__code__.co_names:

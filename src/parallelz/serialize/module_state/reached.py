@@ -167,7 +167,7 @@ def _only_mentions(function: FunctionType, kind: type) -> bool:
 
 
 def items_of(value: Any) -> list[object]:  # noqa: ANN401 - any object
-    """Return the first items of a container, or values of a dict."""
+    """Return the first few items of a list, tuple or set, or values of a dict; else []."""
     if issubclass(type(value), dict):
         return [*islice(dict.values(value), _ITEMS_MAX)]
     return [*islice(value, _ITEMS_MAX)] if type(value) in (list, tuple, set, frozenset) else []

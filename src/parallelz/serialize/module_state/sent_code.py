@@ -55,11 +55,18 @@ class SentCode:
         self.add(function, values_read_by(function))
 
     def is_called(self, function: FunctionType) -> bool:
-        """Return whether engines were told to call this function itself, not its callers."""
+        """Return whether the client has called this function on engines directly.
+
+        A function that ran only as the helper of another does not count.
+        """
         return id(function.__code__) in self._calls or function.__name__ in self.called
 
     def add(self, function: object, values: Iterable[ModuleValue]) -> None:
-        """Remember a callable, and the code that it and the `values` that it reads lead to."""
+        """Record a callable that engines run, and the user's functions that it leads to.
+
+        `values` are the variables of modules that it reads, which may lead to further
+        functions.
+        """
         found = [*walk(function), *(each.value for each in values)]
         words = {"__init__"}
         words.update(Code(each for each in found if type(each) is FunctionType).by_word)

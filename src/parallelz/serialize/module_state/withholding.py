@@ -55,7 +55,11 @@ class Withheld(NamedTuple):
 def withheld_among(
     changes: Collection[Change], tasks: Code, program: ProgramCode
 ) -> dict[Change, Withheld]:
-    """Return the changes that workers make for themselves."""
+    """Return the changes to modules that are not sent, because tasks make them too.
+
+    An example is the flag in ``if not _ready: start(); _ready = True``. `tasks` is the code
+    that the map runs, and `program` the code that only the program runs.
+    """
     # The changes of imports are always sent, and a package may make thousands.
     own = [change for change in changes if not change.is_by_import]
     return _Decision(own, tasks, program).withheld()
@@ -113,7 +117,11 @@ class _Decision:
                 self._writers.setdefault(change, users)
 
     def withheld(self) -> dict[Change, Withheld]:
-        """Return the changes that stay in the program, by the three rules of this module."""
+        """Return the changes to modules that are not sent to workers, each with the reason.
+
+        These are changes that the tasks make themselves, unless the program has chosen the
+        value. The module's docstring has the full rules.
+        """
         chosen = {change for change in self._writers if self._is_chosen(change)}
         sent = chosen | {change for change in self._writers if self._is_setting(change)}
         at_risk: set[Change] = set()
@@ -162,9 +170,10 @@ class _Decision:
         return is_tested and type(change.value) in ATOMS
 
     def _is_setting(self, change: Change) -> bool:
-        """Return whether a value has replaced a default, and no set-up depends on it.
+        """Return whether a change replaces a real default, and so is the user's setting.
 
-        Tasks that could call ``configure(steps)`` still get the program's ``STEPS``.
+        It is not if the variable was empty before, or decides whether a function does its
+        set-up. So tasks that could call ``configure(steps)`` still get the program's ``STEPS``.
         """
         is_empty = type(change.old) in (dict, list) and not change.old
         is_filled = is_blank(change.old) or is_empty or change.old is change.value
@@ -197,7 +206,7 @@ class _Decision:
         return False
 
     def _built_by(self, set_up: FunctionType) -> set[Change]:
-        """Return the changes that a set-up makes, also through its helpers."""
+        """Return the changes to modules that the function `set_up` or its helpers make."""
         functions = _reached_from(set_up)
         return {
             change

@@ -59,15 +59,16 @@ class Binding(NamedTuple):
 
     @property
     def is_set(self) -> bool:
-        """Whether a user has set the name."""
+        """Whether a user has set this global on the engine, and no function brought it."""
         return self.value is not MISSING and not self.is_injected
 
     @property
     def is_weak(self) -> bool:
-        """Whether a function that brings its own value of this global may overwrite this one.
+        """Whether this global may be overwritten, because it holds no setting of a user.
 
-        That is so if the global is undefined, came with an earlier function, or is a leftover
-        of another client's initializer. It is not so if a user has set it, as by `push`.
+        That is so if it is undefined, came with a function, or is left over from the
+        initializer of a client whose tasks are not running. It is not so if a user has set it,
+        as by `push`.
         """
         return not self.is_set or self.program == _NO_PROGRAM
 
@@ -149,20 +150,23 @@ class InjectedGlobals:
         self._shadowed.clear()
 
     def set_by_users(self) -> dict[str, object]:
-        """Return the names that no function would bring again."""
+        """Return the globals that users have set here, and that no function would bring."""
         own = {name: each.value for name, each in self.bindings().items() if each.is_set}
         own |= self._shadowed
         return {name: each for name, each in own.items() if not _OF_ENGINE.fullmatch(str(name))}
 
     def claim(self, names: Iterable[str]) -> None:
-        """Record that the current program has set these names."""
+        """Mark globals as set by the present program, so that no function replaces them."""
         for name in names:
             self._injected.pop(name, None)
             self._owned.pop(name, None)
             self._shadowed.pop(name, None)
 
     def unassign(self, names: Iterable[str]) -> None:
-        """Let functions replace these names again, if they were injected and then assigned."""
+        """Let functions replace these globals again, even if tasks have assigned them.
+
+        This concerns only globals that a function had brought.
+        """
         for name in self._injected.keys() & names & self.namespace.keys():
             self._injected[name] = self.namespace[name]
 
@@ -232,7 +236,7 @@ class InjectedGlobals:
         self._shadowed.clear()
 
     def forget_replaced(self) -> None:
-        """Free the values that are not in the namespace any more. They may be large."""
+        """Drop the references to values that are no longer globals; they may be large."""
         for name, owned in list(self._owned.items()):
             if name not in self._shadowed and self.namespace.get(name) is not owned.value:
                 del self._owned[name]

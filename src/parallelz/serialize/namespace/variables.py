@@ -70,7 +70,7 @@ class Writers(NamedTuple):
     may_write: bool
 
     def replace_any_of(self, earlier: Mapping[str, object]) -> bool:
-        """Return whether one of these functions redefines an earlier one."""
+        """Return whether any of these functions differs from its namesake in `earlier`."""
         return any(earlier.get(name, code) != code for name, code in self.code.items())
 
 
@@ -148,7 +148,11 @@ class SentVariables:
             self._large.put(key, (self.reset_count, {}))
 
     def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
-        """Return these values as they were sent, and those that they overlap, by their ids."""
+        """Return the records of sent globals that are in `values` or share their objects.
+
+        `values` has the mutable objects of each value. Both dicts are keyed by the ids of the
+        values.
+        """
         others = dict(self._sent) if values else {}
         found = {key: others.pop(key) for key in values if key in others}
         waiting = list(values.values())

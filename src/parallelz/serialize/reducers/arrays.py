@@ -230,9 +230,9 @@ def _is_alone(memory: Array) -> bool:
 
 
 def with_fixed_arrays(obj: object, holders: int = 0) -> object:
-    """Make the arrays in an unpickled object read-only, if only containers hold them.
+    """Make the bare arrays in an object read-only after it was unpickled.
 
-    Such an array is called *bare*: it is `obj` itself, or lies in its lists, tuples and dicts.
+    An array is *bare* if it is `obj` itself, or lies in its lists, tuples and dicts.
 
     An array may also belong to a neighbour, as in ``(model, model.weights)``. The neighbour
     keeps its writable array, and the bare array becomes a read-only view of the same memory.

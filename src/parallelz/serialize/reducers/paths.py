@@ -27,8 +27,8 @@ def reduce_path(path: Path) -> tuple[object, ...]:
 def portable_name(obj: Any) -> tuple[str, str] | None:  # noqa: ANN401 - a function or module
     """Return the module and name by which every system can import a function or module.
 
-    For ``posixpath.join``, that is ``("os.path", "join")``. Return None if the object is not
-    specific to this system.
+    For ``ntpath.join`` on Windows, that is ``("os.path", "join")``. Return None if the object
+    needs no other name.
     """
     if not PORTABLE_MODULES:
         return None

@@ -208,9 +208,9 @@ def by_name(obj: object) -> tuple[object, ...] | None:
 
 
 def by_portable_name(obj: object) -> tuple[object, ...] | None:
-    """Return a reduce value that imports, say, ``posixpath.join`` as ``os.path.join``.
+    """Return a reduce value that imports, say, ``ntpath.join`` as ``os.path.join``.
 
-    Return None for a function or module that is not specific to this operating system.
+    Return None if the usual name of the function or module works on every system.
     """
     where = portable_name(obj)
     return None if where is None else (import_attribute, where)

@@ -217,7 +217,7 @@ class Reach:
         self._walk([*modules])
 
     def changes(self) -> Iterator[tuple[Slot, State]]:
-        """Yield the slots that the step has set, with their earlier states."""
+        """Yield each variable or object that the initializer changed, with its old state."""
         yield from self._bound.items()  # even if it has assigned the value that they had
         for holder, before in self._tables.values():
             now, kind = _table_of(holder), _Item if type(holder) is dict else _ClassAttribute
