@@ -193,7 +193,7 @@ class Autoscaler:
         self._expected_by_s = now_s + settings.START_TIMEOUT_S
 
     def _forget_ended(self, overview: Overview) -> None:
-        """Remove sets whose engines have all ended, because more may follow for weeks."""
+        """Stop and forget the sets whose engines have all ended, so they do not pile up."""
         sets = self._engine_sets.by_id()
         for set_id in list(self._started):
             if set_id not in sets or sets[set_id].state == "after":
