@@ -136,7 +136,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         return answers(info.tcp_urls[0])
 
     def _forward(self, url: str) -> None:
-        """Forward a local port to the controller, until that ends."""
+        """Forward the local port in `url` to the controller's pod, for as long as it runs."""
         ports = f"{Listening.of(url).port}:{Listening.of(self._secrets.bind_urls[-1]).port}"
         command = [*self.system.kubectl, "port-forward", f"job/{self._name}", ports]
         command = until_eof([*command, f"--address={LOOPBACK}"])
