@@ -119,7 +119,10 @@ def connect_to_host(where: Sequence[Any], timeout_s: float, **unusable: object) 
 
 
 def _at_address(info: ConnectionInfo, url: str, path: Path) -> ConnectionInfo:
-    """Return the same secrets for a controller at another address."""
+    """Return connection info with the same secrets, but with the TCP address `url`.
+
+    Raise ConnectionFileError if `url` is invalid, or if the file `path` has no keys for TCP.
+    """
     if not _ADDRESS.fullmatch(url):
         raise ConnectionFileError(
             f"{url!r} is not the address of a controller: give tcp://host:port"

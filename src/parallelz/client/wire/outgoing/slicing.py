@@ -183,7 +183,7 @@ class Slicer:
         self.classes: Classes = {}
 
     def read(self) -> bool:
-        """Fill `calls`; return whether there are any."""
+        """Read the map's next calls into `calls` if it is empty; return whether it has any."""
         if not self.calls:
             self.calls = self._take(islice(self._unread, self._count))
         return bool(self.calls)
