@@ -160,7 +160,7 @@ class Tasks:
         self._record(digest, definition)
 
     def _record(self, digest: Digest, definition: Definition) -> bool:
-        """Record a definition if the history keeps it; return whether it does."""
+        """Write a pickled function to the history if that keeps it; return whether it does."""
         if self._recording.has_function(digest):
             return True
         is_recorded = definition.is_recorded

@@ -50,7 +50,10 @@ class Unsaved:
         self._waiting.append(_Waiting(engine, hold, pass_on, []))
 
     def hold(self, link: Link) -> None:
-        """Hold the envelope that is being handled until the waiting ends are recorded."""
+        """Delay acknowledging the current message on `link` while outcomes wait for the disk.
+
+        It is acknowledged once these outcomes are saved and recorded.
+        """
         if self._waiting:
             self.call_after(partial(self._release, self._pending_acks.hold_for_write(link)))
 

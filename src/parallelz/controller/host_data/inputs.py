@@ -79,7 +79,7 @@ class Inputs:
             self._locations.release(value, input_id)
 
     def offer(self, input_id: TaskId, result: KeptResult) -> None:
-        """Keep a result if tasks need it and it is not here yet."""
+        """Keep the result of the task `input_id` if others need it and it is not here yet."""
         if input_id not in self.wanted or input_id in self.values:
             return
         self.values[input_id] = result

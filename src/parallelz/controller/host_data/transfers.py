@@ -141,7 +141,7 @@ class Transfers:
                 self.locations.release(value, self)
 
     def is_shared(self, key: str) -> bool:
-        """Return whether a value was made by `share`."""
+        """Return whether the controller offers this value to hosts from its own buffers."""
         return key in self.bytes and id(self.bytes[key].buffers) in self._shared
 
     # -- messages --------------------------------------------------------------------------

@@ -279,7 +279,10 @@ class PendingAcks:
                 self.release_one(hold)
 
     def until_written(self, hold: PendingAck, target: int) -> None:
-        """Hold an envelope until its last record is stored."""
+        """End one delay of the acknowledgement `hold` once the history has stored a record.
+
+        `target` is the number of the envelope that takes that record to the recorder.
+        """
         self._calls.append((target, partial(self.release_one, hold)))
 
     def release_one(self, hold: PendingAck) -> None:

@@ -85,7 +85,7 @@ class _Missing(NamedTuple):
 
 
 class _Resume:
-    """The return of a client, until all tasks that it names have been looked up."""
+    """A client that reconnects after a restart, while the history looks up its tasks."""
 
     def __init__(self, session: Session, message: ResumeTasks) -> None:
         self.session = session
@@ -298,7 +298,7 @@ class Rejoining:
     # -- clients ---------------------------------------------------------------------------
 
     def await_task(self, task: RestoredTask) -> None:
-        """Note an unfinished task that the history does not know completely."""
+        """Wait for a client to resend a task whose arguments or function the history lacks."""
         self._missing.setdefault(task.client, {})[task.task_id] = _Missing(task, None)
         if task.engine_id is not None:
             self._awaited_for.add((task.client, task.engine_id))
