@@ -99,7 +99,7 @@ class Listening(NamedTuple):
         return cls(host.strip("[]"), int(port))
 
     def is_that_of(self, ip: str) -> bool:
-        """Whether a controller that is told to use `ip` listens here."""
+        """Return whether this is the address on which a controller told to use `ip` listens."""
         numbers = _numeric(ip)
         return numbers == self.ip or {numbers, self.ip} == {_ANY_IPV4, _ANY_IPV6}
 

@@ -55,7 +55,7 @@ USED_MAX = 0.5  # share of the file system that all processes together may use
 
 
 class _Segment:
-    """A file of an arena. An unused one can be locked once nobody reads it any more."""
+    """One file in the shared memory of this process. It is reused when nobody reads it."""
 
     def __init__(self, number: int, path: Path) -> None:
         self.number = number
@@ -66,7 +66,11 @@ class _Segment:
         self.idle_since_s = 0.0
 
     def begin(self, generation: int) -> None:
-        """Mark this segment, which is locked, as having new content, and unlock it."""
+        """Mark this locked file as having new content, and unlock it.
+
+        `generation` numbers the content, so that a reader of the earlier one notices the
+        change.
+        """
         write_at(self.fd, HEADER.pack(MAGIC, generation), 0)
         os.ftruncate(self.fd, self.nbytes)  # readers may map it before it is full
         unlock(self.fd)
@@ -93,7 +97,7 @@ class _Segment:
 
 
 class HeldSegment:
-    """Keeps the content of a segment; the segment is free when nothing refers to this."""
+    """Keeps a file of shared memory from being reused while anything refers to this object."""
 
     __slots__ = ("_owner", "_released", "end", "generation", "segment")
 
@@ -110,7 +114,7 @@ class HeldSegment:
         self._released.append(self.segment)
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
-        """Write at the `end`, and return the new one; 0 if there is no room."""
+        """Write data behind the part in use, and return the new end; 0 if there is no room."""
         nbytes = len(data) if type(data) is bytes else sum(map(len, data))  # type: ignore[arg-type]
         segment, start = self.segment, self.end
         if (end := start + nbytes) > segment.nbytes:
@@ -189,7 +193,7 @@ class Arena:
 
     @property
     def used_count(self) -> int:
-        """About how many segments this process still needs."""
+        """About how many of its files in shared memory this process still needs."""
         return len(self._segments) - len(self._idle) - len(self._released)
 
     def copy_in(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
@@ -209,7 +213,10 @@ class Arena:
         return self._write(views, total + ALIGNMENT * len(views)) or buffers
 
     def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
-        """Append the items of a slice to a segment of many; return None if there is no room."""
+        """Copy the pickled items of a map into a file of shared memory that many others use.
+
+        Return them as one buffer, or None if there is no room.
+        """
         with self._lock:
             if (held := self.room_for(nbytes := sum(map(len, parts)))) is None:
                 return None
@@ -327,7 +334,10 @@ class Arena:
 
     @functools.cached_property
     def _is_in_memory(self) -> bool:
-        """A container's /dev/shm may be larger than the memory, and is still no disk."""
+        """Whether the directory is on a file system in memory (tmpfs), and not on a disk.
+
+        Its size does not tell, because a container's /dev/shm may be larger than the memory.
+        """
         return mount_of(self._directory).type == "tmpfs"
 
     def _left_bytes(self) -> int:

@@ -51,7 +51,11 @@ class Listener:
 
     @classmethod
     def open(cls, info: ConnectionInfo, port: Port, line: object) -> Listener | None:
-        """Listen at the first free port, if possible. `line` has reached the controller."""
+        """Listen for other hosts at the first free port in `port`; return None if that fails.
+
+        `line` is this process's connection to the controller. Unless `port` names a network
+        interface, the one that this connection uses is chosen.
+        """
         url = ""
         if isinstance(line, ZmqClient):
             url = line.socket.getsockopt_string(zmq.LAST_ENDPOINT)
@@ -110,7 +114,7 @@ class Source:
         return has_arrivals(self._socket)
 
     def send(self, question: ReadPiece) -> None:
-        """Send a question as soon as there is a connection."""
+        """Ask the other depot for a piece of a value, as soon as there is a connection."""
         with contextlib.suppress(zmq.Again):  # it has refused our keys, so no answer comes
             self._socket.send(encode(question), NO_WAIT)
 

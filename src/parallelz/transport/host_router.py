@@ -96,14 +96,14 @@ class HostRouter:
                 return
 
     def line_of(self, arrival: Arrival) -> Line:
-        """Return where a message came from."""
+        """Return the connection on which a message came, and the role whose key it used."""
         if arrival.frame is not None:
             return self._zmq.line_of(arrival)
         line = self._unix.by_id.get(arrival.routing_id)
         return Line(-1 if line is None else line.number, "")
 
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
-        """Send without waiting; return whether the line still exists."""
+        """Send to a peer without waiting; return whether its connection still exists."""
         line = self._unix.by_id.get(routing_id)
         if line is not None:
             return self._unix.send(line, frames)
@@ -129,14 +129,14 @@ class HostRouter:
         return self._unix.is_streaming()
 
     def broken_fds(self) -> list[int]:
-        """Return the lines that broke since the last call, in order."""
+        """Return the ids (`Line.fd`) of the connections that broke since the last call."""
         broken: list[int] = []
         if self._unix.broken and not self._unix.arrived:  # first their last messages
             broken, self._unix.broken = self._unix.broken, []
         return broken + self._zmq.broken_fds() if self._is_zmq_used else broken
 
     def admit(self, line: Line) -> None:
-        """Record that the peer on this line has authenticated."""
+        """Record that the peer on this connection has authenticated."""
         if line.fd < 0:
             self._unix.admit(line.fd)
         else:
@@ -173,7 +173,10 @@ class HostRouter:
         return self._is_zmq_used or bool(plain.broken)
 
     def _spin(self, began_s: float) -> list[tuple[int, int]]:
-        """Poll without sleeping for `SPIN_S`. If that often fails, forgo it for a while."""
+        """Poll without sleeping for up to `SPIN_S`, and return the events that were found.
+
+        If that often finds nothing, later polls sleep instead for a while.
+        """
         while not (events := self._epoll.poll(0, EVENTS_MAX)):
             yield_core()  # the peer may be waiting for this core
             if (took_s := time.monotonic() - began_s) > SPIN_S:

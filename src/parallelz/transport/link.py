@@ -122,7 +122,7 @@ class LinkEnd(ABC, Generic[M]):
 
     @property
     def has_room(self) -> bool:
-        """Whether the controller accepts more before it acknowledges what it has.
+        """Whether the controller accepts more data before it has acknowledged earlier data.
 
         Check this before you add tasks or results; hello and goodbye need no room.
         """
@@ -229,7 +229,7 @@ class LinkEnd(ABC, Generic[M]):
     # -- time and the connection -----------------------------------------------------------
 
     def tick(self, now_s: float) -> float:
-        """Do what is due by now; return when to call this again."""
+        """Repeat the hello or send an acknowledgement if due; return when to call again."""
         if self.welcome is None:
             if now_s - self._greeted_s >= GREETING_PERIOD_S:
                 self.greet()
@@ -263,7 +263,7 @@ class LinkEnd(ABC, Generic[M]):
         self.welcome = None
 
     def line_refused(self, reason: str) -> None:
-        """Handle that the controller does not know our keys."""
+        """Handle a connection that the controller has refused because of unknown keys."""
         refused = Refused(reason)
         self._take_greeting(refused)
         # A peer that knows a controller waits until that one is back.

@@ -130,7 +130,7 @@ class PeerLink(LinkEnd[M]):
         return items
 
     def tick(self, now_s: float) -> float:
-        """Do what is due by now; return when to call this again."""
+        """Reconnect, greet or acknowledge if that is due; return when to call this again."""
         line = self.line
         if now_s >= line.due_s:
             line.tick(now_s, self)
@@ -161,9 +161,10 @@ class PeerPoller:
         self._sources[pollable] = source
 
     def poll(self, timeout_s: float | None) -> Collection[object]:
-        """Return those that are ready; an empty collection after `timeout_s` (None: never).
+        """Wait until some of the links, wakers and descriptors are ready, and return those.
 
-        It may return earlier while a link has no connection, so that `receive` can try again.
+        Return an empty collection after `timeout_s`; None means no limit. This may return
+        earlier while a link has no connection, so that `receive` can try again.
         """
         left: list[object] = []
         for link, known in self._pollables.items():

@@ -51,7 +51,7 @@ class ClusterSecrets(msgspec.Struct):
 
     @property
     def heartbeat(self) -> Heartbeat:
-        """The part of the connection info that is the same for all roles."""
+        """The heartbeat period and timeout, which are the same for all roles."""
         return next((info.heartbeat for info in self.infos.values()), Heartbeat())
 
     @property
@@ -225,7 +225,10 @@ def read_secrets(profile_dir: Path, cluster_id: str) -> ClusterSecrets:
 
 
 def read_secrets_file(path: Path) -> ClusterSecrets:
-    """The same as `read_secrets`, with the path of the controller's file."""
+    """Read a cluster's secrets from the controller's connection file at `path`.
+
+    It raises the same errors as `read_secrets`.
+    """
     try:
         return msgspec.json.decode(read_private(path), type=ClusterSecrets)
     except DECODE_ERRORS as error:

@@ -89,7 +89,7 @@ def directory_for(info: ConnectionInfo) -> Path | None:
 
 
 class Lease(MappedFile):
-    """Keeps the content of a segment while anything refers to this object.
+    """An open file of another process's shared memory, which cannot be reused while it lives.
 
     Parameters
     ----------
@@ -136,7 +136,7 @@ class Leases:
         self._spare.release()
 
     def take(self, ref: SharedRef) -> Buffer:
-        """Return a buffer to be read here, without a copy if possible.
+        """Return the buffer in shared memory that `ref` names, without a copy if possible.
 
         The bytes do not change while anything refers to them. If they are gone already, reading
         the buffer raises an error that says so.
@@ -181,7 +181,9 @@ class Leases:
 
 
 class Sweeper:
-    """The controller's role: owns the cluster's directory and removes leftovers.
+    """Owns a cluster's directory in shared memory, and removes what dead processes left there.
+
+    The controller has one.
 
     Parameters
     ----------

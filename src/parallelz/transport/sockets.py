@@ -77,7 +77,10 @@ def new_client_id() -> SessionId:
 
 
 def belong_to(session_id: SessionId) -> None:
-    """Make the clients that this process creates belong to the program of this client."""
+    """Make the clients that this process creates count as part of another client's program.
+
+    `session_id` is the id of that other client.
+    """
     _program_clients[:] = [session_id]
 
 

@@ -27,7 +27,7 @@ CHECK_PERIOD_S = 0.2
 
 
 class Strangers:
-    """Counts the connections of strangers, and closes those that are too many or too large."""
+    """Limits the number and the memory of connections whose peers have not authenticated."""
 
     def __init__(self) -> None:
         # By file descriptor, the oldest first: bytes that had arrived with the last message.
@@ -35,7 +35,7 @@ class Strangers:
         self._check_s = 0.0
 
     def __bool__(self) -> bool:
-        """Whether there are any."""
+        """Return whether any connection has not authenticated yet."""
         return bool(self._heard_bytes)
 
     def add(self, fd: int) -> None:
@@ -47,7 +47,10 @@ class Strangers:
         self._heard_bytes.pop(fd, None)
 
     def heard(self, fd: int) -> None:
-        """Record that a complete message has arrived on a connection, if it is a stranger's."""
+        """Note that a complete message has arrived on an unauthenticated connection.
+
+        Its bytes then no longer count towards the limit. Other connections are ignored.
+        """
         if fd in self._heard_bytes:
             self._heard_bytes[fd] = received_bytes(fd)
 

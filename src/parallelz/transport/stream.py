@@ -75,7 +75,7 @@ class MessageReader:
 
     @property
     def gap(self) -> memoryview | None:
-        """Where to write what arrives next, if that is the rest of a large frame."""
+        """The memory into which the rest of a large frame can be received directly, or None."""
         if self._block is None or len(self._block) - self._filled < READ_BYTES:
             return None
         return self._block[self._filled :]
@@ -158,7 +158,7 @@ class MessageReader:
 
 
 def _memory_for(nbytes: int) -> memoryview:
-    """Return writable memory, or none if there is not as much."""
+    """Return `nbytes` of writable memory, or an empty view if there is not that much."""
     try:
         return new_block(nbytes)
     except (OSError, MemoryError):
@@ -331,5 +331,5 @@ class Stream:
 
 
 def new_buffer() -> memoryview:
-    """Return a buffer for streams."""
+    """Return a buffer into which a `Stream` can receive."""
     return memoryview(bytearray(READ_BYTES))

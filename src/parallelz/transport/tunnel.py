@@ -76,10 +76,10 @@ class Passage(Protocol):
     site_host: str  # the `host` of the client; "" with `sshserver`
 
     def close(self) -> None:
-        """Close it."""
+        """Close the way to the controller."""
 
     def disown(self) -> None:
-        """Leave it to the parent of this forked process."""
+        """In a forked child, give up the inherited tunnel without closing it for the parent."""
 
 
 class SSHServer(NamedTuple):
@@ -209,12 +209,12 @@ def target_of(info: ConnectionInfo) -> str:
 
 
 def through(info: ConnectionInfo, socket_path: str | os.PathLike[str]) -> ConnectionInfo:
-    """Return the connection info for peers that use a socket file that leads to `target_of`."""
+    """Return connection info that reaches the controller through a forwarded socket file."""
     return through_url(info, f"ipc://{os.fspath(socket_path)}")
 
 
 def through_url(info: ConnectionInfo, url: str) -> ConnectionInfo:
-    """Do the same as `through`, for any address."""
+    """Return connection info that reaches the controller through a tunnel at `url`."""
     made = msgspec.structs.replace(info, ipc_url="", tcp_urls=[url], shared_memory="")
     if info.tcp_urls:
         return made
@@ -279,7 +279,7 @@ class KeptCommand:
         self._end_process()  # it was closed while the command was starting
 
     def disown(self) -> None:
-        """Leave the command to the parent of this forked process."""
+        """In a forked child, give up the command without ending it for the parent."""
         self._is_closing.set()
         self._close_input()
 
@@ -350,7 +350,7 @@ class Tunnel:
         self._ssh.keep_alive(Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, STEADY_S), self._warn)
 
     def disown(self) -> None:
-        """Leave the tunnel to the parent of this forked process."""
+        """In a forked child, give up the tunnel without closing it for the parent."""
         self._ssh.disown()
 
     def close(self) -> None:

@@ -57,7 +57,7 @@ class UnixPeer(msgspec.Struct, eq=False):
 
 
 class UnixConnection(msgspec.Struct, eq=False):
-    """One connection.
+    """The controller's end of one connection through a Unix socket.
 
     Attributes
     ----------
@@ -138,7 +138,7 @@ class UnixServer:
     # -- polling ---------------------------------------------------------------------------
 
     def take_events(self, events: Iterable[tuple[int, int]]) -> list[int]:
-        """Handle events of the epoll; return the descriptors that are none of these."""
+        """Handle the events of a poll; return the descriptors that are not this server's."""
         others: list[int] = []
         for fd, event in events:
             line = self._by_fd.get(fd)
@@ -305,7 +305,7 @@ class UnixServer:
         self.broken.append(line.number)
 
     def admit(self, number: int) -> None:
-        """Accept messages of any size on a connection."""
+        """Lift the size limit for messages on a connection, whose peer has authenticated."""
         line = self._strangers.pop(number, None)
         if line is not None:
             line.stream.reader.bytes_max = None

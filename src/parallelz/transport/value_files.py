@@ -73,10 +73,14 @@ class _Vanished(Gone):
 
 
 class PartialFile:
-    """A value that is being written."""
+    """The file of a large value while it is being written; readers do not find it yet."""
 
     def __init__(self, folder: str, key: str, spare: str = "") -> None:
-        """Create the file, or take over a spare; raise OSError if that is in use."""
+        """Create the file for the value `key` in `folder`, under a temporary name.
+
+        If `spare` is the path of a deleted value's file, reuse that; raise OSError if it is
+        still being read.
+        """
         self._path, self.temporary = f"{folder}/{key}", f"{folder}/{PARTIAL}{key}"
         flags = os.O_RDWR | (0 if spare else os.O_CREAT | os.O_EXCL)
         self.fd = open_fd(spare or self.temporary, flags)
@@ -109,7 +113,7 @@ class PartialFile:
 
 
 class ValueFiles:
-    """The values in the directory of a depot.
+    """The large results and arguments that this host holds, as files in one directory.
 
     Attributes
     ----------
@@ -167,7 +171,11 @@ class ValueFiles:
         return files, fd
 
     def restore(self, bytes_max: int) -> int | None:
-        """Make the directory again if it was removed; then return a descriptor, as `claim`."""
+        """Create the directory again if it was removed; return None if it is intact.
+
+        Otherwise return a descriptor that locks it, as `claim` does. `bytes_max` is the limit
+        for values in memory.
+        """
         if all(os.path.lexists(self.directory / name) for name in ("id", "used", *_TIERS)):
             return None
         if not make_directory(self.directory):
@@ -209,7 +217,10 @@ class ValueFiles:
 
     @contextlib.contextmanager
     def _accounting(self) -> Iterator[list[int]]:
-        """Yield the fields of `_USED` to be changed, while no other process can do so."""
+        """Lock the file with the usage, and yield its numbers as a list to be changed.
+
+        They are the limit of memory, the bytes in memory, and the bytes on disk.
+        """
         with open(self._used, "r+b", buffering=0) as file:
             lock(file.fileno())
             used = list(_USED.unpack(file.read(_USED.size)))
@@ -282,7 +293,10 @@ class ValueFiles:
         )
 
     def store(self, key: str, buffers: Sequence[Buffer]) -> list[bytes]:
-        """Write buffers as a value, and return their markers. Raises OSError."""
+        """Write buffers to a file as the value `key`; raise OSError if there is no room.
+
+        Return a marker for each buffer: the small reference that messages carry instead of it.
+        """
         markers = markers_for(key, buffers)
         partial = self.create(key, markers[0].value_bytes)
         try:
@@ -359,7 +373,7 @@ class ValueFiles:
         return fd
 
     def open_values(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Return the buffers of an envelope, with the data in place of each marker."""
+        """Return buffers with each reference to a value on this host replaced by its data."""
         markers = list(map(marker_in, buffers))
         if not any(markers):
             return buffers
@@ -391,7 +405,10 @@ def vanished_keys(buffers: Iterable[Buffer]) -> set[str]:
 
 
 def _spill_prefix() -> str:
-    """Return how this host names directories on disk; others may not see its locks."""
+    """Return how the names of this host's directories for values on disk begin.
+
+    The prefix differs by host, because other hosts may share the disk but not see its locks.
+    """
     return f"{PREFIX}_{hashlib.sha256(socket.gethostname().encode()).hexdigest()[:8]}_"
 
 

@@ -26,7 +26,10 @@ class _Kept:
 
 
 class Mappings:
-    """The values that an engine has read a moment ago. Any thread may use this."""
+    """Keeps the memory mappings of large values that an engine has just read, for reuse.
+
+    Any thread may use this.
+    """
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, int], _Kept] = {}  # by key and inode

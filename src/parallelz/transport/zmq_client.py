@@ -91,9 +91,10 @@ class Attempts:
         self.over_s = math.inf
 
     def is_closed_for_good(self) -> bool:
-        """Whether to try the next address at once after a refused connection.
+        """Return whether to try the next address at once after a refused connection.
 
-        Not after the last one, because that would be a busy loop.
+        That is not so after the last address, because it would be a busy loop, nor once the
+        controller has answered at this one.
         """
         return self.over_s < math.inf and self._index + 1 < len(self._urls)
 

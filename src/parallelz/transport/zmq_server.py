@@ -138,7 +138,7 @@ class Router:
             count_max -= 1 + piece_count_of(buffers) if buffers else 1
 
     def line_of(self, arrival: Arrival) -> Line:
-        """Return where a message came from."""
+        """Return the connection on which a message came, and the role whose key it used."""
         assert arrival.frame is not None
         key = ""
         with contextlib.suppress(zmq.ZMQError):  # lines without a key have no such property
@@ -146,7 +146,7 @@ class Router:
         return Line(int(arrival.frame.get(zmq.SRCFD)), self._roles.get(key, ""))
 
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
-        """Send without waiting; return whether the line still exists."""
+        """Send to a peer without waiting; return whether its connection still exists."""
         try:
             send_frames(self.socket, [routing_id, *frames], NO_WAIT)
         except zmq.ZMQError as error:
@@ -161,7 +161,7 @@ class Router:
         return self._has_arrived
 
     def broken_fds(self) -> list[int]:
-        """Return the lines that broke since the last call, in order."""
+        """Return the descriptors of the connections that broke since the last call."""
         broken: list[int] = []
         for event, fd, _ in read_monitor(self._monitor):
             self._strangers.remove(fd)
@@ -173,7 +173,7 @@ class Router:
         return broken
 
     def admit(self, line: Line) -> None:
-        """Record that the peer on this line has authenticated."""
+        """Record that the peer on this connection has authenticated."""
         self._strangers.remove(line.fd)
 
     def watch(self, waker: Waker) -> None:
@@ -182,7 +182,11 @@ class Router:
         self._poller.register(waker.fileno(), zmq.POLLIN)
 
     def limit_strangers(self, timeout_s: float) -> float:
-        """Close connections that take too much memory; return how long to wait at most."""
+        """Close unauthenticated connections that take too much memory.
+
+        Return `timeout_s`, shortened while there are such connections, so that they are checked
+        again soon.
+        """
         if not self._strangers:
             return timeout_s
         self._strangers.limit_bytes(time.monotonic())
@@ -197,7 +201,7 @@ class Router:
         return int(self.socket.fd), int(self._monitor.fd)
 
     def has_news(self) -> bool:
-        """Whether a message has arrived or a line may have broken."""
+        """Return whether a message has arrived or a connection may have broken."""
         return has_arrivals(self._monitor) or self.has_arrivals()
 
     def poll(self, timeout_s: float) -> bool:

@@ -16,7 +16,7 @@ _EXPECTED = (ParallelzError, OSError, LookupError, ValueError)
 
 
 class Call(msgspec.Struct):
-    """The first message of each stream."""
+    """A request to call a function on the other host; the first message of each stream."""
 
     function: str  # module:name
     arguments: list[Any]

@@ -40,7 +40,7 @@ if "error" not in facts:
 
 
 class Greeting(msgspec.Struct):
-    """What `BOOTSTRAP` has found."""
+    """The Python and the version of parallelz that a login has found on the other host."""
 
     executable: str
     python: str

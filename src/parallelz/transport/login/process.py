@@ -40,11 +40,16 @@ _REFUSAL = re.compile(r"Permission denied|authentication failures|key verificati
 
 
 class LoginRefused(ClusterError):
-    """Only the user can help. More attempts might get the account locked."""
+    """The SSH server has refused the login, or its key is unknown; the user must mend that.
+
+    Further attempts might get the account locked.
+    """
 
 
 class LoginProcess:
-    """Starts to log in. Call `wait_ready` next, and `close` in any case.
+    """An ``ssh`` process that logs in to a host, and starts the agent of parallelz there.
+
+    After creating it, call `wait_ready`, and `close` in any case.
 
     Parameters
     ----------
@@ -106,7 +111,7 @@ class LoginProcess:
             self._error_reader.join(WAKE_PERIOD_S)
 
     def disown(self) -> None:
-        """Leave the login to the parent of this forked process."""
+        """In a forked child, close the inherited pipes without ending the parent's login."""
         for pipe in self._pipes:
             pipe.close()
 

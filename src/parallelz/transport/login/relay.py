@@ -31,7 +31,7 @@ LAST_MESSAGES_S = 1.0  # for those that are on their way when either side ends
 
 
 class Relay:
-    """Leads one client to the cluster of a site, like a `Tunnel`.
+    """A local port that connects one client, through an SSH login, to a remote cluster.
 
     This process keeps the port while the login is broken, so no other program can take it.
 
@@ -82,7 +82,7 @@ class Relay:
                 thread.join(max(until_s - time.monotonic(), 0.0))
 
     def disown(self) -> None:
-        """Leave the port to the parent of this forked process."""
+        """In a forked child, close the inherited port; the parent keeps using it."""
         self._listener.close()
 
     def _accept(self) -> None:

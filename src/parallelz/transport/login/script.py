@@ -122,7 +122,7 @@ class Site(NamedTuple):
 
 
 def refuse_without_host(python: object, setup: object) -> None:
-    """Raise ClusterError if either is given."""
+    """Raise ClusterError if the user has given `python` or `setup`, which need `host=`."""
     if python or setup:
         raise ClusterError(
             'python and setup are for another host: name that, too, as in host="me@login"'

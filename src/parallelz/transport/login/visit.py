@@ -34,7 +34,7 @@ class Disconnected(ClusterError):
 
 
 class _Login:
-    """The present `LoginProcess` of a site, and when to start the next."""
+    """The SSH login to one host, which is repeated with backoff whenever it breaks."""
 
     def __init__(self, site: Site) -> None:
         self.site = site
@@ -51,12 +51,19 @@ class _Login:
         return site.host == self.site.host and site.environment in (None, self.site.environment)
 
     def connect(self) -> Multiplexer:
-        """Log in now if necessary, because the user has asked for something."""
+        """Return the connection to the other host, logging in at once if there is none.
+
+        Unlike `reconnect`, this ignores the backoff, because the user has asked for something.
+        """
         with self._lock:
             return self._working() or self._log_in(may_prompt=can_prompt())
 
     def reconnect(self, *, is_background: bool) -> Multiplexer:
-        """Log in if necessary and due; otherwise raise `Disconnected` or `LoginRefused`."""
+        """Return the connection to the other host, logging in again if the backoff is over.
+
+        Otherwise raise `Disconnected` or `LoginRefused`. A caller with `is_background` does not
+        repeat a login that was refused.
+        """
         with self._lock:
             if (working := self._working()) is not None:
                 return working
@@ -134,10 +141,10 @@ class _Login:
 
 
 class Visit:
-    """One use of the login to a site. The last one that is closed logs out.
+    """Calls functions on another host through an SSH login, which it shares with others.
 
-    Functions are named as ``module:name``, and run in the agent. Their arguments and results
-    are plain data. Their errors are raised here.
+    The last visit that is closed logs out. Functions are named as ``module:name``. Their
+    arguments and results are plain data, and their errors are raised here.
 
     Raises
     ------
@@ -160,7 +167,10 @@ class Visit:
             raise
 
     def call(self, function: str, *arguments: object) -> Any:  # noqa: ANN401
-        """Return the result of a function. If the login breaks, it is called again."""
+        """Call a function on the other host, and return its result.
+
+        If the login breaks meanwhile, the function is called again.
+        """
         give_up_s = None
         while True:
             try:
@@ -180,7 +190,10 @@ class Visit:
             reply.result(self.host)
 
     def connect(self, function: str, *arguments: object) -> Stream:
-        """Return a stream to the socket that a function returns; for background threads."""
+        """Call a function on the other host that returns a socket; return a stream to it.
+
+        This is for background threads, so it does not repeat a login that was refused.
+        """
         stream = self._open(function, arguments, is_background=True)
         try:
             self._next_reply(stream).result(self.host)
@@ -209,7 +222,10 @@ class Visit:
         return self._login.reconnect(is_background=is_background).open(call)
 
     def _answer(self, stream: Stream) -> Reply:
-        """Wait for a reply, and say so if it is late; only once in a row, for slow lines."""
+        """Wait for the reply on a stream, and log a warning if it is late.
+
+        Several late replies in a row cause only one warning, because the network may be slow.
+        """
         with contextlib.suppress(TimeoutError):
             reply = self._next_reply(stream, NOTICE_S)
             self._is_slow = False
