@@ -15,7 +15,10 @@ CLOSE = "<close>"
 
 
 class Create(NamedTuple):
-    """Call the factory. The id of this task becomes that of the actor."""
+    """The operation that creates an actor by calling its factory.
+
+    The id of this task becomes that of the actor.
+    """
 
     name: str
     is_stream: bool

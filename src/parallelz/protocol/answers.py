@@ -27,7 +27,7 @@ class EngineQueue(msgspec.Struct, frozen=True):
 
 
 class QueueStatus(msgspec.Struct, frozen=True):
-    """The answer to `AskQueues`."""
+    """Which tasks wait or run on each engine, and which have no engine; answers `AskQueues`."""
 
     engines: dict[EngineId, EngineQueue]
     unassigned: list[TaskId] | int
@@ -116,7 +116,7 @@ class Totals(msgspec.Struct, frozen=True):
 
 
 class HostLoad(msgspec.Struct, frozen=True):
-    """The large values that one depot holds, and its transfers since the controller started."""
+    """How much large data one host holds, and how much it has sent and received so far."""
 
     host: str
     value_count: int

@@ -127,7 +127,7 @@ class MappedFile:
         return None
 
     def part_of(self, mapping: mmap.mmap | None, ref: SharedRef) -> memoryview:
-        """Return the bytes of a buffer in a mapping, or a copy if there is none."""
+        """Return the bytes that `ref` names from a mapping, or read them if it is None."""
         if mapping is None:
             return self.copy(ref)
         return memoryview(mapping)[ref.offset : ref.offset + ref.nbytes]
@@ -212,9 +212,9 @@ class Pieces:
 
     @classmethod
     def of(cls, block: memoryview, piece_bytes: int) -> Pieces:
-        """Return a buffer that arrived in one block, which `block` becomes.
+        """Return a buffer that consists of views of `block`, each of `piece_bytes`.
 
-        As in all pieces, the last one is smaller than `piece_bytes`, and may be empty.
+        The last piece is smaller, and may be empty. The pieces never have to be joined.
         """
         made = cls(
             block[start : start + piece_bytes]
@@ -283,7 +283,11 @@ def view_of(buffer: Buffer) -> memoryview:
 
 
 def copies_of(buffer: Buffer, bounds: Sequence[int]) -> Iterator[bytes]:
-    """Return the parts between positions, each copied when it is needed; raise as `view`."""
+    """Cut a buffer at the positions in `bounds`, and yield a copy of each part.
+
+    With ``[0, 3, 8]``, these are the bytes 0 to 2 and 3 to 7. Raise SerializationError if the
+    buffer's shared memory is gone.
+    """
     spans = itertools.pairwise(bounds)
     if type(buffer) is SharedBuffer and isinstance(file := buffer.holder, MappedFile):
         offset = buffer.ref.offset
@@ -311,7 +315,11 @@ def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryvie
 
 
 def for_many_readers(buffers: Sequence[Buffer]) -> tuple[Buffer, ...]:
-    """Return equal buffers of which `own_views_of` need not copy every byte, if possible."""
+    """Copy buffers into a file in memory, so that many readers can each change them cheaply.
+
+    `own_views_of` then copies only the pages that a reader writes. If that is not possible, the
+    buffers are returned as they are.
+    """
     if not HAS_MEMORY_FILES or not buffers or _holder_of(buffers[0]) is not None:
         return tuple(buffers)
     placed: list[Buffer] = []

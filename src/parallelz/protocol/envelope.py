@@ -45,7 +45,7 @@ strings."""
 
 
 class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
-    """The first frame."""
+    """The first frame of a transmission: its number, an acknowledgement, and the messages."""
 
     number: int  # from 1; 0: never sent again (greetings, acknowledgements)
     acknowledged: int  # the receiver need not keep its envelopes up to this number
@@ -54,7 +54,7 @@ class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
 
 
 class RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame, with its messages still encoded."""
+    """The first frame of a transmission, like `Envelope`, with its messages still encoded."""
 
     number: int
     acknowledged: int
@@ -183,7 +183,10 @@ class Sender:
 
     @property
     def put_count(self) -> int:
-        """The `taken_count` of the envelope with the message that was added last."""
+        """How many envelopes will have been made once the last added message is in one.
+
+        When `acknowledged_count` reaches this, the other side has that message.
+        """
         return self.taken_count + bool(self.waiting)
 
     @property
@@ -229,7 +232,10 @@ class Sender:
         return frames
 
     def _view_for_strangers(self, buffer: SharedBuffer) -> memoryview | None:
-        """Return the bytes if the other side cannot read them and they still exist."""
+        """Return the bytes of a shared buffer if they must be sent over the socket.
+
+        Return None if the other side can read shared memory, or if the bytes are gone.
+        """
         if self.shares_memory:
             return None
         try:
@@ -322,14 +328,17 @@ class Receiver:
         return number == 0
 
     def settle(self, number: int | None = None) -> None:
-        """Take responsibility for the envelopes up to `number` (None: all received ones)."""
+        """Allow the envelopes up to `number` to be acknowledged; None means all received ones.
+
+        The sender then no longer keeps them, so call this only when their content is safe.
+        """
         if number is None:
             number = self.received
         if number > self.settled:
             self.settled = number
 
     def take_ack(self) -> int:
-        """Return the value for `Envelope.acknowledged`."""
+        """Return the envelope number to acknowledge now, and note that this has been done."""
         self.acked = self.settled
         return self.acked
 
@@ -339,7 +348,7 @@ class Receiver:
 
     @property
     def unsent_ack_count(self) -> int:
-        """How many settled envelopes the other side still keeps."""
+        """How many envelopes could be acknowledged, but have not been yet."""
         return self.settled - self.acked
 
     def restart(self, start: int = 0) -> None:

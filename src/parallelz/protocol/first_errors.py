@@ -36,7 +36,11 @@ def first_error_text(error: ErrorInfo, outputs: Outputs | None = None) -> str:
 
 
 def with_first_error(error: ErrorInfo | None, text: str) -> ErrorInfo:
-    """Add a first error to the final one, if they differ. A success gets one without a name."""
+    """Put the `text` about a task's first failed attempt before its final traceback.
+
+    If both errors are the same, `error` stays as it is. If the retry has succeeded, `error` is
+    None, and the result has only that text, without an exception name.
+    """
     if error is None:
         return ErrorInfo("", "", text + _END)
     if headline(text) == FIRST_ATTEMPT + line_of(error):
@@ -50,5 +54,5 @@ def first_error_in(traceback: str) -> str:
 
 
 def headline(text: str) -> str:
-    """Return the sentence that names a first error."""
+    """Return the first line of the text about a task's first failed attempt."""
     return text.partition("\n")[0]

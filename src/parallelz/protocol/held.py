@@ -34,7 +34,10 @@ _MARKED_BYTES = len(_MARK) + _SIZE.size
 
 
 class Marker(NamedTuple):
-    """The position of a buffer in a value."""
+    """A small reference that a message carries instead of a large buffer held on a host.
+
+    The buffer is the `nbytes` at `offset` in the value `key`, which has `value_bytes` in all.
+    """
 
     key: str
     value_bytes: int
@@ -42,12 +45,12 @@ class Marker(NamedTuple):
     nbytes: int
 
     def encode(self) -> bytes:
-        """Return its frame."""
+        """Return the bytes that a message carries instead of the large buffer."""
         return _HEAD.pack(_MAGIC, *self[1:]) + self.key.encode()
 
 
 def marker_in(buffer: Buffer) -> Marker | None:
-    """Return the marker that a frame is, or None if it is real data."""
+    """Decode a buffer if it is a reference to data held on a host; return None if not."""
     if not isinstance(buffer, bytes | bytearray | memoryview):
         return None
     if not _HEAD.size < size_of(buffer) <= _HEAD.size + KEY_LENGTH_MAX:
@@ -58,7 +61,7 @@ def marker_in(buffer: Buffer) -> Marker | None:
 
 
 def first_marker(buffers: Sequence[Buffer]) -> Marker | None:
-    """Return the first marker of a payload, or None if the payload has its bytes."""
+    """Return the reference in a payload's first buffer; None if it has the data itself."""
     return marker_in(buffers[0]) if buffers else None
 
 
@@ -94,12 +97,16 @@ def is_key(text: str) -> bool:
 
 
 def missing(nbytes: int) -> bytes:
-    """Return the placeholder for a buffer of this size."""
+    """Return what stands for a buffer of `nbytes` that did not fit into the memory."""
     return _MARK + _SIZE.pack(nbytes)
 
 
 def check_present(buffers: Iterable[Buffer]) -> None:
-    """Raise MemoryError or LookupError if something stands for one of these buffers."""
+    """Raise an error if one of these buffers is only a placeholder for the data.
+
+    It is LookupError if the data has stayed on another host, and MemoryError if it did not fit
+    into the memory of a process on its way.
+    """
     for buffer in buffers:
         if marker_in(buffer) is not None:
             raise LookupError("this result is large, and stayed on the host that computed it")

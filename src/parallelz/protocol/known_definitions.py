@@ -32,7 +32,7 @@ class _Known(NamedTuple, Generic[T]):
 
 
 class KnownDefinitions(Generic[T]):
-    """The receiver's end of a connection: the latest definitions by digest.
+    """The latest pickled functions that have arrived on a connection, by digest.
 
     Parameters
     ----------
@@ -70,7 +70,11 @@ class KnownDefinitions(Generic[T]):
     def put(
         self, digest: Digest, meaning: T, nbytes: int = 0, parts: Sequence[Digest] = ()
     ) -> None:
-        """Store a definition when it arrives. Its parts must have arrived earlier."""
+        """Store a function, or data that functions read, when it arrives on the connection.
+
+        `meaning` is what `get` will return for `digest`, and `nbytes` is its size. `parts` are
+        the digests of the large values that it reads, which must have arrived earlier.
+        """
         self._drop(digest)
         self._touch(parts)
         self._known[digest] = _Known(meaning, nbytes, parts)
@@ -104,7 +108,7 @@ class KnownDefinitions(Generic[T]):
         return known.meaning
 
     def look_up(self, digest: Digest) -> T:
-        """Return a definition without a task; raise KeyError if it is unknown."""
+        """Return a definition without counting it as used; raise KeyError if it is unknown."""
         return self._known[digest].meaning
 
     def forget_again(self) -> None:
@@ -140,7 +144,10 @@ class KnownDefinitions(Generic[T]):
 
 
 class SentDefinitions(KnownDefinitions[None]):
-    """The sender's end of a connection: a replica of the receiver's, without meanings."""
+    """Tracks which pickled functions the receiver of a connection still has.
+
+    It forgets by the same rules as the receiver, but stores only digests and sizes.
+    """
 
     def has(self, digest: Digest) -> bool:
         """Return whether the receiver has a definition. Call this once per task, then `add`."""

@@ -66,7 +66,7 @@ class RangeCalls(msgspec.Struct, frozen=True, gc=False, tag=True):
     length: int
 
     def __post_init__(self) -> None:
-        """Refuse a range that would take long to expand, or that a database cannot store."""
+        """Raise ValueError for a range that is too long, or that a database cannot store."""
         if not (0 <= self.length <= FLAT_COUNT_MAX and self.step and fits(self.numbers)):
             raise ValueError("a slice has an invalid range")
 
@@ -102,7 +102,10 @@ def fits(numbers: range) -> bool:
 
 
 def codes_of(row: object) -> str:
-    """Return the `Code` of each number in a tuple that fits `Numbers`; otherwise ""."""
+    """Return the type code of each number in a tuple, such as "qd" for ``(1, 2.5)``.
+
+    Return "" unless `row` is a short tuple of plain ints and floats.
+    """
     if type(row) is not tuple or len(row) > ROW_LENGTH_MAX:
         return ""
     codes = "".join([CODES.get(type(each), " ") for each in row])
@@ -126,7 +129,9 @@ def dump_each(
 
 
 class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
-    """Results or calls that have only numbers, of the same types: a row for each.
+    """Results or arguments of many tasks that are only numbers, packed without pickling.
+
+    Each task has one row, and all rows have the same types.
 
     Attributes
     ----------
@@ -142,7 +147,7 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
     shape: Shape = "result"
 
     def __post_init__(self) -> None:
-        """Refuse a part of a row."""
+        """Raise ValueError if the bytes are not a whole number of rows."""
         _check_column(self.rows, len(self.codes))
 
     @property
@@ -191,12 +196,12 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
     head: bytes = b""
 
     def __post_init__(self) -> None:
-        """Refuse a table without a beginning, or with a part of a number."""
+        """Raise ValueError if `bounds` is empty, or is not a whole number of positions."""
         _check_column(self.bounds or b" ")
 
     @classmethod
     def of(cls, sizes: Iterable[int], data: Buffer, head: bytes = b"") -> Pickles:
-        """Return the items that have these sizes."""
+        """Return the pickles that lie one after another in `data` and have these sizes."""
         return cls(array("q", accumulate(sizes, initial=0)).tobytes(), data, head=head)
 
     @property
@@ -245,7 +250,7 @@ class Times(msgspec.Struct, frozen=True, gc=False):
     column: bytes
 
     def __post_init__(self) -> None:
-        """Refuse a part of a number."""
+        """Raise ValueError if the bytes are not a whole number of times."""
         _check_column(self.column)
 
     def __len__(self) -> int:
@@ -270,14 +275,17 @@ Ends = list[float] | Times
 
 
 def times_at(started_s: Starts, completed_s: Ends, place: int) -> tuple[float, float]:
-    """Return when one task of a slice began and ended."""
+    """Return when the task at the index `place` of a message began and ended.
+
+    If `started_s` is one number, each later task began when the one before it ended.
+    """
     if isinstance(started_s, list):
         return started_s[place], completed_s[place]
     return completed_s[place - 1] if place else started_s, completed_s[place]
 
 
 def times_in(started_s: Starts, completed_s: Ends, start: int, end: int) -> tuple[Starts, Ends]:
-    """Return the times of the tasks at some places."""
+    """Return the start and end times of the tasks at the indices in `range(start, end)`."""
     if isinstance(started_s, list):
         return started_s[start:end], completed_s[start:end]
     return times_at(started_s, completed_s, start)[0], completed_s[start:end]
@@ -289,7 +297,11 @@ def _check_column(column: bytes, width: int = 1) -> None:
 
 
 def _cells(column: bytes, key: int | slice, count: int, more: int = 0, width: int = 1) -> bytes:
-    """Return the cells for some of `count` items, which have `width` each, and `more` cells."""
+    """Return the part of a packed column of 8-byte numbers for the items that `key` selects.
+
+    The column describes `count` items with `width` numbers each. `more` adds further entries
+    after the selection, such as the position at which the last item ends.
+    """
     found, size = range(count)[key], CELL_BYTES * width
     start, end = (found, found + 1) if isinstance(found, int) else (found.start, found.stop)
     return column[size * start : size * (max(start, end) + more)]
@@ -324,14 +336,14 @@ def check_frames(items: Items, frame_count: int) -> None:
 
 
 def for_message(items: Items) -> tuple[Items, Sequence[Buffer]]:
-    """Return items as a message has them, and its frames."""
+    """Split a map's items into what a message contains and the frames sent beside it."""
     if isinstance(items, Pickles) and type(items.data) is not bytes:
         return Pickles(items.bounds, b"", items.are_small), (items.data,)
     return items, ()
 
 
 def with_frames(items: Items, frames: Sequence[Buffer]) -> Items:
-    """Undo `for_message`."""
+    """Put a map's items together again from a message and the frames that came with it."""
     if not frames or not isinstance(items, Pickles):
         return items
     (frame,) = frames
@@ -359,7 +371,10 @@ def sizes_of(items: Items) -> list[int]:
 
 
 def item_of(data: bytes) -> Buffer:
-    """Return an item that has arrived: as bytes if it is a pickle that fits a message."""
+    """Return a received item as bytes if it is a small pickle, and otherwise as a memoryview.
+
+    The type tells `payload_of` whether it goes inside a message or into a frame.
+    """
     is_small = len(data) < INLINE_BYTES_MAX and data.startswith(pickle.PROTO)
     return data if is_small else memoryview(data)
 

@@ -65,7 +65,10 @@ def state_of(status: str) -> str:
 
 
 def statuses_in(state: str) -> list[str]:
-    """Return the statuses that a state includes; none if it is not a state of records."""
+    """Return the statuses in the history that users see as `state`, such as ["ok"] for "done".
+
+    The list is empty for a state that the history does not record, such as "running".
+    """
     return [status for status, name in STATES.items() if name == state]
 
 
@@ -183,7 +186,11 @@ def skipped_breakpoint(place: str) -> str:
 
 
 def memory_explanation(sizes: str, *, was_alone: bool, remedy: str = MEMORY_REMEDY) -> str:
-    """Return what to do about a task that was killed for memory; `sizes` begins with a verb."""
+    """Return the explanation and advice for a task that was killed for lack of memory.
+
+    `sizes` continues "It", as in "had reached 3 GB". `was_alone` says whether no other task ran
+    on its host; otherwise `remedy` is the advice.
+    """
     if was_alone:
         return (
             f"The task ran alone, so it is too large: it {sizes}. Make the task smaller, free"

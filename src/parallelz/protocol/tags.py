@@ -27,7 +27,7 @@ _NAME = re.compile(f"[A-Za-z0-9_-]{{1,{NAME_LENGTH_MAX}}}")
 
 
 def is_tag(key: str) -> bool:
-    """Whether a key of a query means a tag."""
+    """Return whether a key in a query names a tag, as ``tags.seed`` does."""
     return key.startswith(PREFIX)
 
 
@@ -57,6 +57,6 @@ def is_plain(text: str) -> bool:
 
 
 def packed(tags: Mapping[str, TagValue]) -> bytes | None:
-    """Return tags as they are kept; None: there are none that can be."""
+    """Return the valid ones among these tags as JSON; None if there are none."""
     kept = {name: value for name, value in tags.items() if is_name(name) and is_value(value)}
     return msgspec.json.encode(kept) if kept else None

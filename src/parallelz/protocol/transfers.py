@@ -46,7 +46,7 @@ class CopyLost(Message, frozen=True):
 
 
 class DepotOpened(Message, frozen=True):
-    """Depot to controller, after each `Welcome`: I serve this directory."""
+    """Depot to controller, after each `Welcome`: I am reachable here, and have these values."""
 
     depot_id: str
     url: str  # where other depots can reach it; "": nowhere
@@ -157,7 +157,7 @@ class ReleaseResults(Message, frozen=True):
 
 
 class Download:
-    """Which pieces of a value a reader has, and which it has asked for.
+    """Tracks which pieces of a large value have been requested, and which have arrived.
 
     Attributes
     ----------
@@ -178,11 +178,11 @@ class Download:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether any question has not been answered."""
+        """Whether a piece that was requested has not arrived yet."""
         return self._asked_bytes > self.received_bytes
 
     def redirect(self, order: FetchValue) -> None:
-        """Continue from another source; earlier questions may never be answered."""
+        """Continue from the source in a new `order`; missing pieces are requested again."""
         self.order = order
         self._asked_bytes = self.received_bytes
 
