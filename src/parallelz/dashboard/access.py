@@ -22,7 +22,7 @@ _JUPYTER_VARIABLES = ("JPY_PARENT_PID", "JUPYTER_SERVER_URL", "JUPYTERHUB_SERVIC
 
 
 class Access:
-    """Checks requests.
+    """Decides which HTTP requests may see the dashboard, by their token and host name.
 
     Parameters
     ----------
@@ -41,9 +41,10 @@ class Access:
         self._once = ""
 
     def single_use_code(self) -> str:
-        """Return a code that `exchange` accepts once, instead of the one before.
+        """Return a new code that `exchange` trades for the token once; earlier codes expire.
 
-        It opens the browser, whose command line other users of this host can read.
+        The browser is opened with this code instead of the token, because other users of this
+        host can read its command line.
         """
         self._once = secrets.token_urlsafe(32)
         return self._once

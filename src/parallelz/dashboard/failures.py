@@ -39,12 +39,15 @@ class Failure(msgspec.Struct):
 
 
 def group(records: Iterable[Record]) -> list[Failure]:
-    """Group records with `KEYS`, the latest first; return the largest group first."""
+    """Group failed tasks by function and error, and return the largest group first.
+
+    `records` are the tasks from the history, with `KEYS`, the latest first.
+    """
     return [_failure(*each) for each in group_failures(records, cause_in).items()]
 
 
 def members(records: Iterable[Record], key: str) -> list[Record]:
-    """Return the records in the group with this key, in order of submission."""
+    """Return the failed tasks in the group with this `Failure.key`, in order of submission."""
     groups = group_failures(records, cause_in)
     return next((some[::-1] for cause, some in groups.items() if _key_of(cause) == key), [])
 

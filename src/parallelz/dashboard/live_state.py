@@ -70,7 +70,7 @@ class WatchedCluster(msgspec.Struct, frozen=True):
 
 
 class Spread(NamedTuple):
-    """A quantity across all engines."""
+    """The mean, lowest and highest value of a quantity, such as CPU use, over all engines."""
 
     mean: float
     lowest: float
@@ -78,7 +78,7 @@ class Spread(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """One moment; None means unknown."""
+    """The cluster's throughput, CPU use and memory use at one moment; None means unknown."""
 
     at_s: float  # Unix time
     tasks_per_s: float | None
@@ -92,7 +92,7 @@ def _spread(values: Iterable[float | None]) -> Spread | None:
 
 
 class LiveState:
-    """Keeps the last two samples of a cluster, and the connection to it."""
+    """Polls a cluster for the dashboard, and keeps its present state and recent usage."""
 
     def __init__(self, cluster: WatchedCluster) -> None:
         self._cluster = cluster
@@ -120,7 +120,7 @@ class LiveState:
         return [*ledger.engines.values(), *ledger.past_engines.values()]
 
     def stacks(self, engine_id: int) -> str:
-        """Return at which lines an engine is; "" if there is no such engine."""
+        """Return the present stack of an engine as text; "" if there is no such engine."""
         connection = self.connection()
         if connection is None or engine_id not in connection.ledger.engines:
             return ""
@@ -151,7 +151,7 @@ class LiveState:
                 self._refresh()
 
     def usage(self) -> list[Sample]:
-        """Return the samples of the last minutes, the oldest first."""
+        """Return the throughput, CPU use and memory use of the last minutes, oldest first."""
         with self._lock:
             return list(self._samples)
 

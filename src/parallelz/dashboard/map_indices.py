@@ -29,7 +29,9 @@ class MapPosition(NamedTuple):
 
 
 def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPosition]:
-    """Return the places of tasks by id, for records with `KEYS`.
+    """Return for each task id which item of its map the task ran.
+
+    `records` are tasks from the history, with `KEYS`, and `find` queries that history.
 
     Tasks are left out if they are not part of a map, or if the history may have lost its start.
     """
@@ -55,7 +57,11 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, MapPos
 
 
 def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:
-    """Return the number of the first task of a map, and how many items it has."""
+    """Return the number of a map's first task, and its chunksize, which is 0 if unknown.
+
+    `call` has the values of `CALL_KEYS` that the map's tasks share. Return None if the history
+    may have lost the start of the map.
+    """
     query = dict(zip(CALL_KEYS, call, strict=True))
     for first in find(query, ("msg_id", "payload", "payload_frames"), limit=1):
         if _number(first) and not find({"msg_id": _beside(first, -1)}, ()):

@@ -89,7 +89,11 @@ class Records:
         limit: int,
         run: int | None = None,
     ) -> list[Record]:
-        """Return the latest tasks that match, of a run, or of all runs that are known."""
+        """Return the latest tasks that match a query, at most `limit`.
+
+        `run` selects one life of the cluster by its number; 0 is the latest, and None means
+        all.
+        """
         history = self._history()
         of_run = None if run is None else _chosen(history.runs(), run).number
         return history.query(query, keys, order=["-submitted"], limit=limit, run=of_run)
@@ -97,11 +101,14 @@ class Records:
     # -- runs ------------------------------------------------------------------------------
 
     def runs(self) -> list[RecordedRun]:
-        """Return the runs of the cluster, the latest first."""
+        """Return each recorded life of the cluster, from start to stop, the latest first."""
         return self._history().runs()
 
     def stream(self, number: int) -> TaskStream:
-        """Return the ended tasks of a run, which it reads as they end; 0: the latest run."""
+        """Return a reader of the tasks that end in one life of the cluster.
+
+        `number` selects that life; 0 means the latest.
+        """
         history = self._history()
         run = _chosen(history.runs(), number)
         # A stream must stop opening the file when a cluster on another host starts writing it.
@@ -160,11 +167,17 @@ class Records:
         return self._find(query, FOUND_KEYS, count, run)
 
     def failures(self, run: int) -> list[Failure]:
-        """Return the failed tasks of a run by cause, the most frequent first."""
+        """Return the failed tasks grouped by cause, the most frequent first.
+
+        `run` selects one life of the cluster by its number; 0 means the latest.
+        """
         return group(self._failed(run))
 
     def failed(self, run: int, key: str, after: int) -> dict[str, object]:
-        """Return how many tasks a group of failures has, and some from position `after` on."""
+        """Return the size of one group of failures, and a page of its tasks from `after` on.
+
+        `key` names the group, and `run` selects one life of the cluster; 0 means the latest.
+        """
         records = members(self._failed(run), key)
         listed = records[after : after + LISTED_COUNT]
         places = places_in_maps(listed, self._history().query)
@@ -177,7 +190,7 @@ class Records:
     def past_run(
         self, run: int, from_s: float | None, to_s: float | None, function: str
     ) -> PastRun:
-        """Return the latest tasks of a run, for a trace or a report.
+        """Return the latest tasks of one life of the cluster (`run`), for a trace or a report.
 
         Parameters
         ----------
@@ -232,7 +245,7 @@ class Records:
 
 
 def _chosen(runs: Sequence[RecordedRun], number: int) -> RecordedRun:
-    """Return the run with this number; 0 means the latest."""
+    """Return the life of the cluster that has this number; 0 means the latest."""
     for run in runs:
         if number in (0, run.number):
             return run

@@ -40,14 +40,19 @@ _TYPES = "dffIIHHB"
 
 
 def _number_in(numbers: dict[str, int], name: str) -> int:
-    """Number names in the order in which they appear."""
+    """Return the number of `name` in `numbers`, giving it the next one if it is new.
+
+    If there are too many names, further ones share the number of "(others)".
+    """
     if name not in numbers and len(numbers) >= NAMES_COUNT_MAX:
         name = OTHERS
     return numbers.setdefault(name, len(numbers))
 
 
 class TaskStream:
-    """The latest ended tasks of a run, at most `TASKS_KEPT_MAX` and half as many more.
+    """The latest finished tasks of one life of a cluster, as columns for the browser.
+
+    It keeps up to 1.5 times `TASKS_KEPT_MAX` tasks.
 
     Parameters
     ----------
@@ -111,7 +116,9 @@ class TaskStream:
             }
 
     def encode(self, after: int) -> bytes:
-        """Return the tasks from position `after` on, as described at the top of this module.
+        """Return the tasks from position `after` on: a JSON header, then binary columns.
+
+        The top of this module describes the format.
 
         Parameters
         ----------
