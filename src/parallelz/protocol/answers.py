@@ -130,7 +130,7 @@ class HostLoad(msgspec.Struct, frozen=True):
 
 
 class PastTransfer(msgspec.Struct, frozen=True, array_like=True):
-    """A value that a depot has fetched. Times are Unix times by the controller's clock."""
+    """A past transfer of large data to a host, with Unix times by the controller's clock."""
 
     task_id: str  # whose result it is; "": it is an argument
     nbytes: int

@@ -162,7 +162,7 @@ REMOVED_AT_LOGOUT = (
 
 
 class Gone:
-    """Replaces the holder if the memory cannot be read, and has the reason."""
+    """Stands for shared memory that is gone; reading it raises an error with `reason`."""
 
     def __init__(self, reason: str) -> None:
         self._reason = reason

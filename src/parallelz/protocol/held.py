@@ -66,7 +66,7 @@ def first_marker(buffers: Sequence[Buffer]) -> Marker | None:
 
 
 def markers_for(key: str, buffers: Sequence[Buffer]) -> list[Marker]:
-    """Return where these buffers lie in a value that consists of them."""
+    """Return the position of each buffer when all are stored together as the value `key`."""
     positions, end = [], 0
     for nbytes in map(size_of, buffers):
         offset = end + -end % ALIGNMENT
@@ -76,7 +76,10 @@ def markers_for(key: str, buffers: Sequence[Buffer]) -> list[Marker]:
 
 
 def key_of(task_id: str, secret: str) -> str:
-    """Return the key of a task's result."""
+    """Return the key under which a host holds a task's result.
+
+    `secret` is a random string that keeps others from guessing the key.
+    """
     return f"{task_id}.{secret}"
 
 

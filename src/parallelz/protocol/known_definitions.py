@@ -112,7 +112,7 @@ class KnownDefinitions(Generic[T]):
         return self._known[digest].meaning
 
     def forget_again(self) -> None:
-        """End `keeps_all`. The oldest are forgotten when the next definition arrives."""
+        """Switch `keeps_all` off, so that new definitions push out the oldest again."""
         self.keeps_all = self._has_grown = False
 
     def _touch(self, digests: Sequence[Digest]) -> None:

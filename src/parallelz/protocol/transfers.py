@@ -187,7 +187,7 @@ class Download:
         self._asked_bytes = self.received_bytes
 
     def questions(self, window_count: int = WINDOW_COUNT) -> list[ReadPiece]:
-        """Return the questions to send now."""
+        """Return the requests for pieces to send now; at most `window_count` may be open."""
         start = max(self._asked_bytes, self.received_bytes)
         end = min(self.received_bytes + window_count * PIECE_BYTES, self.order.nbytes)
         offsets = range(start, end, PIECE_BYTES)

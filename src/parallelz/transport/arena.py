@@ -226,7 +226,10 @@ class Arena:
         return None
 
     def room_for(self, nbytes: int) -> HeldSegment | None:
-        """Return a segment to append to, for the only thread that does; None without room."""
+        """Return a file of shared memory with room to append `nbytes`; None if there is none.
+
+        Only one thread may append to it.
+        """
         with self._lock:
             held = self._packing
             if held is None or not held.segment.holds(held.end + nbytes):

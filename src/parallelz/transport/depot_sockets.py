@@ -72,7 +72,7 @@ class Listener:
         return None
 
     def receive(self) -> Iterator[tuple[bytes, ReadPiece]]:
-        """Yield the questions that have arrived, each with the address for its answer."""
+        """Yield the requests for data that have arrived, each with its reply address."""
         self.router.broken_fds()  # this also limits the number of strangers
         for arrival in self.router.receive(ARRIVALS_MAX):
             with contextlib.suppress(*DECODE_ERRORS):

@@ -148,7 +148,10 @@ class HostRouter:
         self._epoll.register(waker.fileno(), READABLE)
 
     def poll(self, timeout_s: float) -> bool:
-        """Wait for a message, a broken line or a wake-up; return False if no line broke."""
+        """Wait for a message, a broken connection or a wake-up.
+
+        Return True if a connection may have broken; `broken_fds` then says which.
+        """
         plain = self._unix
         now_s = time.monotonic()
         if now_s >= self._check_s:

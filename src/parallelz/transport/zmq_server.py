@@ -205,7 +205,10 @@ class Router:
         return has_arrivals(self._monitor) or self.has_arrivals()
 
     def poll(self, timeout_s: float) -> bool:
-        """Wait for a message, a broken line or a wake-up; return False if no line broke."""
+        """Wait for a message, a broken connection or a wake-up.
+
+        Return True if a connection may have broken; `broken_fds` then says which.
+        """
         has_news = False
         timeout_s = self.limit_strangers(timeout_s)
         for source, _ in self._poller.poll(max(0, -int(-timeout_s * 1000 // 1))):

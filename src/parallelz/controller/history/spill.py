@@ -288,7 +288,10 @@ class SpilledArguments:
         return draft
 
     def _with_room(self, draft: _Draft, nbytes: int) -> _Draft:
-        """Return a draft with room for this much more: the current one, or a new one."""
+        """Return `draft` if `nbytes` more fit into that file.
+
+        Otherwise write it, and return a new, empty one.
+        """
         if not (draft.nbytes and nbytes) or draft.nbytes + nbytes <= FILE_BYTES:
             return draft
         self._put(draft)

@@ -60,7 +60,7 @@ class Definition(NamedTuple):
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the history keeps this function, so that its tasks need not their client."""
+        """Whether the history keeps this function, so that tasks can run without a client."""
         return not self.parts and keeps(self.nbytes)
 
 

@@ -77,7 +77,7 @@ class Site(NamedTuple):
         profile_dir: str | os.PathLike[str] | None = None,
         cluster_id: str | None = None,
     ) -> Site:
-        """Return a site from the user's arguments; raise ClusterError if one is invalid."""
+        """Build this from the user's arguments; raise ClusterError if one is invalid."""
         if not host:
             raise ClusterError('name the host to log in to, as in host="me@login"')
         for name, path in (("python", python), ("profile_dir", profile_dir)):
