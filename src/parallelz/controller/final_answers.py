@@ -1,4 +1,4 @@
-"""Passes the ends of tasks on to saved maps, waiting tasks, clients and the history."""
+"""Passes the outcomes of tasks to saved maps, waiting tasks, clients and the history."""
 
 from __future__ import annotations
 

@@ -188,7 +188,10 @@ class Dispatcher:
             self._board.actions.append(ReleaseEngine(engine.id))
 
     def _place_some(self, batch: Batch, engine: Engine, lane: Lane) -> None:
-        """Place the first tasks of a batch in a lane on an engine that has room for them."""
+        """Give an engine as many of a batch's first tasks as it has room for.
+
+        `lane` is the queue in which the batch waits.
+        """
         is_large = batch.digest in self._locality.result_bytes
         if is_large and (site := self._locality.roomier_site(batch, engine, self._board.now_s)):
             self._move(batch, site)

@@ -239,7 +239,7 @@ class Locations:
             self._drop(value, site)
 
     def add_copy(self, value: Value, site: Site) -> None:
-        """Note that a site has a complete copy."""
+        """Note that a host or client (`site`) has a complete copy of a large value."""
         if site.id in value.copies:
             return
         self._end_transfer(value, site)
@@ -263,7 +263,7 @@ class Locations:
             self._drop(value, site)  # again, because a new depot has not got the order
 
     def evict(self, value: Value, site: Site) -> None:
-        """Drop the copy at a site, or stop its transfer there."""
+        """Delete the copy of a large value on a host or client, or stop its transfer there."""
         self._drop(value, site)
         self._replan(value)
 
@@ -292,7 +292,10 @@ class Locations:
     # -- transfers -------------------------------------------------------------------------
 
     def want(self, value: Value, target: Site) -> None:
-        """Bring a value to a site, unless it is there, on its way, or lost."""
+        """Order a copy of a large value for `target`, unless it has or is fetching one.
+
+        Nothing happens if the value is lost.
+        """
         if value.loss or target.id in value.copies or target.id in value.arriving:
             return
         transfer = Transfer(target)
@@ -302,7 +305,10 @@ class Locations:
         self._moving[value.key] = value
 
     def fetch_ended(self, target: Site, ended: FetchEnded) -> None:
-        """Handle the report of a site about a transfer, unless it has a newer order."""
+        """Handle the report of `target` that its transfer has succeeded or failed.
+
+        The report is ignored if a newer order has replaced that transfer.
+        """
         value = self.values.get(ended.key)
         transfer = None if value is None else value.arriving.get(target.id)
         if value is None or transfer is None or transfer.number != ended.number:
@@ -484,7 +490,7 @@ class Locations:
     # -- questions -------------------------------------------------------------------------
 
     def inputs(self, task_ids: Iterable[TaskId]) -> list[Value]:
-        """Return those results of these tasks that are held somewhere."""
+        """Return those results of these tasks that are tracked as large values."""
         return [self.results[task_id] for task_id in task_ids if task_id in self.results]
 
     @property
@@ -505,7 +511,7 @@ def stays(site: Site) -> bool:
 
 
 def missing_bytes(values: Iterable[Value], site_id: str) -> int:
-    """Return how many bytes of these values a site neither has nor is fetching."""
+    """Return how many bytes of these values a host neither has nor is fetching."""
     return sum(
         v.nbytes for v in values if site_id not in v.copies and site_id not in v.arriving
     )

@@ -139,7 +139,7 @@ class Recovery:
         return self._is_loading or self._waits_for_clients or bool(self._absent)
 
     def why(self, task: Batch) -> str:
-        """Return why a task is held, or ""."""
+        """Return why a task waits for the recovery after a restart, or "" if it does not."""
         if task.hold is None or not self.is_holding:
             return ""
         engine_ids = sorted(engine.engine_id for engine in self._absent.values())

@@ -404,13 +404,16 @@ class Roster:
         return f"with the label {label!r}" if label else f"of {function}"
 
     def requeue(self) -> None:
-        """Move all ready tasks to the lanes in which they belong now."""
+        """Move all ready tasks to the queues that match their needs now."""
         for before in list(self.lanes.values()):
             for batch in before.queue.batches():
                 self.change_lane(batch, before)
 
     def change_lane(self, batch: Batch, before: Lane, *, must_fetch: bool = False) -> Lane:
-        """Move a ready batch to the lane in which it belongs now, and return that."""
+        """Move a ready batch from the queue `before` to the one that fits now; return that.
+
+        `must_fetch` means that its engine will have to wait for a transfer of inputs.
+        """
         if (lane := self.lane_of(batch)) is not before:
             before.queue.remove(batch)
             lane.queue.push(batch, must_fetch=must_fetch)
@@ -418,7 +421,7 @@ class Roster:
         return lane
 
     def lane_for(self, needs: Needs) -> Lane:
-        """Return the lane for these needs, which may be new."""
+        """Return the queue for tasks with these needs; create it if necessary."""
         return self.lanes.get(needs) or self._new_lane(needs)
 
     def _step(self, name: str, need: float) -> float:
@@ -488,7 +491,11 @@ class Roster:
     # -- room ------------------------------------------------------------------------------
 
     def room_for(self, lane: Lane, digest: Digest) -> Engine | None:
-        """Return the engine of a lane that should run a task with this function now, if any."""
+        """Return the engine that should get a task from the queue `lane` now, or None.
+
+        `digest` names the task's function. If its duration is unknown, only an idle engine will
+        do, unless `hwm` is set.
+        """
         rank_max = RANK_MAX if self.hwm is not None or digest in self._durations else 0
         chosen = lane.room.choose(rank_max, None)
         return None if chosen is None else self.engines[chosen.id]

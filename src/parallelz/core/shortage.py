@@ -47,7 +47,7 @@ class Shortage:
         return is_known or any(map(_is_short, self._roster.lanes.values()))
 
     def note_no_engines(self, lane: Lane) -> None:
-        """Record that a lane has lost its last engine."""
+        """Record that the tasks in a queue have lost the last engine that could run them."""
         if lane.queue.count:
             self._without_engines.add(lane.needs)
 

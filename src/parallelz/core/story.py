@@ -328,7 +328,7 @@ def _lane_busy(scheduler: Scheduler, lane: Lane, now_s: float) -> str:
 
 
 def _why_unused(scheduler: Scheduler, lane: Lane) -> str:
-    """Return why engines of a lane are idle although it has tasks, or ""."""
+    """Return why engines are idle although tasks for them are queued in `lane`, or ""."""
     planner, function = scheduler.board.planner, lane.needs.function
     parts = [
         f"{record.name} is set aside for {name_in(function)}"

@@ -160,7 +160,10 @@ class SentDefinitions(KnownDefinitions[None]):
     def add(
         self, digest: Digest, nbytes: int = 0, parts: Sequence[tuple[Digest, int]] = ()
     ) -> list[Digest]:
-        """Record that a definition is sent; return the parts that must be sent before it."""
+        """Record that a function is sent; return the digests of data to send before it.
+
+        `parts` has the digest and size of each large value that the function reads.
+        """
         missing = [(part, size) for part, size in parts if part not in self]
         for part, size in missing:
             self.put(part, None, size)

@@ -75,7 +75,7 @@ class RecordError(StoreError):
 
 
 class Run(NamedTuple):
-    """One run of a cluster from start to stop, including restarts of its parts."""
+    """Identifies one life of a cluster from start to stop, even if its controller restarts."""
 
     key: str
     cluster: str  # the same for all runs of a cluster

@@ -59,7 +59,7 @@ Arguments = Sequence[bytes] | RangeCalls
 
 
 class _Success(NamedTuple):
-    """Tasks of a slice have succeeded together, or were aborted together."""
+    """Marks tasks of a map that have succeeded together, or were aborted together."""
 
     record: BatchEndRecord
     shift: int  # from a task's place in the slice to its place in the record
@@ -411,7 +411,11 @@ def restored_slice(
 def _arguments_of(
     start: int | None, step: int | None, items: str, data: bytes | None
 ) -> tuple[Arguments | None, Sequence[int]]:
-    """Return the arguments of a pending slice and their sizes, from its columns."""
+    """Return the arguments and their sizes from a row of pending tasks of a map.
+
+    `start` and `step` describe a map over a range. Otherwise `items` has offsets and sizes as
+    JSON, and `data` has the joined arguments, or is None if they were not stored.
+    """
     fields = _decode_items(items)
     if start is not None and step is not None:
         return RangeCalls(start, step, len(fields)), ()
@@ -421,7 +425,10 @@ def _arguments_of(
 
 
 def slices_matching(tables: Tables, condition: Condition) -> list[int] | None:
-    """Return the rowids of the slices whose tasks a condition names; None: any may match."""
+    """Return the rowids of the shared rows that hold the task ids in a query's condition.
+
+    Return None if the condition names no ids, so that any row may match.
+    """
     task_ids = _possible_ids(condition)
     if task_ids is None:
         return None

@@ -99,7 +99,10 @@ class Tables(slices.Tables):
         limit: int | None,
         within: str,
     ) -> list[dict[str, object]]:
-        """Return the records of matching tasks for which the SQL `within` holds, too."""
+        """Return the `keys` of the tasks that match `condition` and the SQL condition `within`.
+
+        `order` and `limit` work as in `Store.query`.
+        """
         statement, values = self.selection(
             [*map(self.column, keys)], condition, order, limit, within
         )

@@ -233,7 +233,7 @@ def urls_to_try(urls: Iterable[str]) -> Iterator[str]:
 
 
 class Port(NamedTuple):
-    """Where a depot may listen."""
+    """The interface and ports on which a host may offer its large data to other hosts."""
 
     interface: str = ""  # a name or an address; "": the one that leads to the controller
     first: int = 0  # 0: any free port

@@ -128,7 +128,7 @@ class HeldSegment:
             return 0
 
     def buffer(self, start: int, end: int) -> SharedBuffer:
-        """Return a part of the segment."""
+        """Return the bytes from `start` to `end` of this file as a buffer in shared memory."""
         where = (self._owner, self.segment.number, self.generation)
         return SharedBuffer(SharedRef(*where, start, end - start), self)
 
@@ -187,7 +187,7 @@ class Arena:
 
     @classmethod
     def of(cls, info: ConnectionInfo, session_id: SessionId) -> Arena:
-        """Return the arena of a peer of this cluster, within the user's limit."""
+        """Return this process's shared memory for a cluster, within the user's size limit."""
         bytes_max = settings.shared_memory_bytes_max()
         return cls(None if bytes_max == 0 else directory_for(info), session_id, bytes_max)
 
@@ -264,7 +264,7 @@ class Arena:
         return [held.buffer(offset, offset + view.nbytes) for offset, view in spans]
 
     def _begin(self, nbytes: int) -> HeldSegment | None:
-        """Return an empty segment that holds `nbytes`, or None if there is no room."""
+        """Return an empty file of shared memory for `nbytes`, or None if there is no room."""
         if self._is_changing:  # a destructor interrupts this thread and sends data
             return None
         self._is_changing = True
@@ -283,7 +283,7 @@ class Arena:
         return HeldSegment(self._session_id, segment, generation, self._released)
 
     def _take(self, nbytes: int) -> _Segment | None:
-        """Return a locked segment that holds `nbytes`, or None if there is no room."""
+        """Return a locked file of shared memory for `nbytes`, or None if there is no room."""
         if self._is_closed:
             return None
         self._collect()
@@ -372,7 +372,7 @@ class Arena:
             self._idle.append(segment)
 
     def tick(self, now_s: float) -> float:
-        """Free segments that have been idle for a while; return when to call this again."""
+        """Free shared memory that has been unused for a while; return when to call again."""
         if (packing := self._packing) is not None:
             if self._packed != (packing.generation, packing.end):
                 self._packed, self._packed_s = (packing.generation, packing.end), now_s
@@ -393,7 +393,7 @@ class Arena:
             return now_s + (UNUSED_S if self._idle or self._packing else 3600.0)
 
     def _trim(self, before_s: float) -> None:
-        """Remove segments that have been idle since `before_s` and have no reader."""
+        """Remove the files of shared memory that have been unused since `before_s`."""
         for segment in list(self._idle):
             if segment.idle_since_s <= before_s and try_lock(segment.fd):
                 self._idle.remove(segment)

@@ -187,7 +187,10 @@ class ValueFiles:
         return fd
 
     def touch(self) -> None:
-        """Show that the directories are in use. Only the depot calls this, regularly."""
+        """Mark this host's data directories as in use, so that others do not remove them.
+
+        Only the depot, which serves that data, calls this, and it does so regularly.
+        """
         with contextlib.suppress(OSError):
             os.utime(self.directory)
             os.utime(self._disk)  # it exists once something was spilled

@@ -1,4 +1,4 @@
-"""The ends of tasks that nobody may learn of until they are saved; see `saving`."""
+"""Delays the outcomes of tasks with ``save_as=`` until `saving` has written them."""
 
 from __future__ import annotations
 

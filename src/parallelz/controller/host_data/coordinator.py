@@ -84,12 +84,12 @@ class HostData:
         )
 
     def begin_recovery(self, now_s: float) -> None:
-        """Give depots time to report their values to this new controller."""
+        """Give hosts time to tell this restarted controller which large data they hold."""
         self.locations.is_recovering = True
         self.transfers.check_timers(now_s, is_restoring=True)
 
     def handle(self, session: Session, message: TransferMessage) -> None:
-        """Handle a message of a depot, a client or an engine."""
+        """Handle a message about large data that a host holds, needs or has fetched."""
         if isinstance(message, RoomWanted):
             self._space.answer(session, message)
             return
@@ -113,7 +113,7 @@ class HostData:
             self.hand_over.advance()
 
     def expect_depot(self, engine: Session) -> None:
-        """Wait for the depot of an engine that has joined, if it has one."""
+        """Expect the depot of a new engine: the process that serves its host's large data."""
         if engine.depot:
             self.locations.site(engine.depot, "depot", engine.peer.host)
 

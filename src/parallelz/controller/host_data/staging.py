@@ -63,7 +63,7 @@ class Stage:
 
     @property
     def depot(self) -> Site | None:
-        """The depot of the engine, unless it has none or that was given up."""
+        """The entry for the large data on the engine's host; None if it has no depot."""
         return self._transfers.locations.sites.get(self.engine.depot)
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
@@ -298,7 +298,7 @@ class Staging:
 
 
 def _detour(stage: Stage, value: Value, target: Site) -> str:
-    """Return why a value for a depot passes through the controller; "": it does not."""
+    """Return why data for an engine's host passes through the controller, or ""."""
     host = stage.engine.peer.host
     if cause := value.refused.get(stage.engine.depot):
         return f"{host} has no room for it ({cause})"

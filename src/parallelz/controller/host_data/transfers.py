@@ -147,7 +147,7 @@ class Transfers:
     # -- messages --------------------------------------------------------------------------
 
     def handle(self, session: Session, message: TransferMessage) -> None:  # noqa: C901, PLR0912 - one arm for each message
-        """Handle a message of a depot or a client."""
+        """Handle a message about large data that a host or client holds or transfers."""
         if isinstance(message, DepotOpened):
             session.depot = message.depot_id
         elif isinstance(message, ReleaseResults):
@@ -341,7 +341,7 @@ class Transfers:
     # -- sites that come and go --------------------------------------------------------------
 
     def depots(self) -> list[tuple[Site, Session]]:
-        """Return the depots that have connected, with their sessions."""
+        """Return the connected processes that serve the large data of their hosts."""
         sites = self.locations.sites
         return [
             (sites[name], peer) for name, peer in self._peers.items() if peer.role == "depot"
@@ -385,7 +385,10 @@ class Transfers:
             self._retry_s = now_s + RETRY_PERIOD_S
 
     def check_timers(self, now_s: float, *, is_restoring: bool) -> None:
-        """Notice sites that are away or back, and give up those that stay away."""
+        """Notice hosts and clients that have disconnected or returned, and replan transfers.
+
+        A host whose depot does not connect in time is given up, with the data that it holds.
+        """
         locations, grace_s = self.locations, self._limits.away_grace_s
         self.restore()
         self._forgive(now_s)

@@ -301,7 +301,7 @@ class PendingAcks:
             del self._links[link]
 
     def release_all(self) -> None:
-        """Acknowledge all held envelopes, whatever the reasons."""
+        """Send all delayed acknowledgements, whatever they were waiting for."""
         self._next.clear()
         for link, holds in self._links.items():
             link.receiver.settle(holds[-1].number)

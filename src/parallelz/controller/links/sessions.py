@@ -55,7 +55,7 @@ class Definition(NamedTuple):
 
     @property
     def nbytes(self) -> int:
-        """Its size in bytes, without its parts."""
+        """The size of the pickle and its buffers in bytes, without the data in `parts`."""
         return len(self.data) + sum(map(size_of, self.buffers))
 
     @property
