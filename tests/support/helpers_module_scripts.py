@@ -2,11 +2,20 @@
 
 import sys
 import warnings
+from pathlib import Path
 from textwrap import dedent
 
 import pytest
 
 import parallelz
+from parallelz.system.imports import snapshots
+
+ROOT = Path(__file__).parents[2]
+
+
+def is_of_tests(name):
+    file = getattr(sys.modules.get(name), "__file__", None)
+    return file is not None and ROOT in Path(file).parents
 
 
 @pytest.fixture
@@ -14,6 +23,13 @@ def run(cluster, cluster_profile_dir, tmp_path, monkeypatch):
     """Return a function that runs a script beside some modules, and returns its warnings."""
     monkeypatch.syspath_prepend(tmp_path)
     names, rc = [], parallelz.Client(profile_dir=cluster_profile_dir)
+
+    # The test modules are the user's own, too, and their functions have names such as `run`.
+    # They would count as code that the script calls, depending on which tests were collected.
+    def own_snapshots(current=snapshots.current):
+        return {name: each for name, each in current().items() if not is_of_tests(name)}
+
+    monkeypatch.setattr(snapshots, "current", own_snapshots)
 
     def each(f, **options):
         return parallelz.map(f, [1, 2], progress=False, **options)
