@@ -39,7 +39,11 @@ class Difference(NamedTuple):
 
 
 def differences(mapped: object, plain: Sequence[object]) -> list[Difference]:
-    """Compare a result of the map with those of one or more plain calls for the same item."""
+    """Return the parts in which the map's result for an item differs from a plain call's.
+
+    `mapped` is the map's result. `plain` has the results of one or more calls for the same item
+    in the program. The first is compared, and the others show whether the result varies anyway.
+    """
     return [*_differences([mapped, *plain], "", {})]
 
 

@@ -235,7 +235,12 @@ def imap(
 
 
 def _run(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
-    """Start the map and yield None; then yield its results."""
+    """Start a lazy map and yield None; then yield its results.
+
+    With the first None, the caller can start the map without waiting for a result. A map whose
+    input is known to be empty yields nothing. With `is_ordered`, the results come in the order
+    of the items, and otherwise as they finish.
+    """
     lengths = [length for length in map(length_of, call.sequences) if length is not None]
     count = min(lengths, default=None)
     if count == 0:

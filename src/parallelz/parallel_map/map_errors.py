@@ -31,7 +31,12 @@ def end_map(
     unfinished: Unfinished,
     sequences: Sequence[Iterable[object]],
 ) -> None:
-    """Note on an exception which item it concerns, and cancel the remaining tasks."""
+    """Cancel the remaining tasks of a map that `error` has stopped, and add notes to `error`.
+
+    The notes name the failed item or, after Ctrl-C, the item that has run longest. `unfinished`
+    yields the tasks that have not ended, each with the indices of its items. `sequences` are
+    the inputs of the map, from which the notes quote the item.
+    """
     items = cast("Sequence[Sequence[object]]", sequences if are_in_memory(sequences) else ())
     try:
         if isinstance(error, KeyboardInterrupt):

@@ -296,7 +296,8 @@ def _check_count(check: object, call: MapCall) -> int:
 def _run(destination: Destination, results: MapResults) -> None:
     """Run a map on bare forks if possible, and otherwise on a cluster.
 
-    Only the back end that is used gets imported.
+    `destination` has the map's arguments and the options for its workers. The results are
+    stored in `results`. Only the back end that is used gets imported.
     """
     reason = why_not_bare(destination)
     if not reason and (library := destination.threaded_library):
@@ -324,8 +325,9 @@ def _read(
 ) -> Sequence[Sequence[object]]:
     """Read the inputs of a map into memory, and return them as sequences of equal length.
 
-    Call this before the workers start, because an iterator may set globals that `f` reads. With
-    `is_strict`, inputs of different lengths raise ValueError.
+    Call this before the workers start, because an iterator may set globals that the map's
+    function `f` reads. The user gets a warning if it changes such a variable. Longer inputs are
+    cut to the shortest, as by `zip`; with `is_strict`, they raise ValueError instead.
     """
     watched = [watching_variables(each, f) for each in sequences]
     read = columns(read_strictly(watched) if is_strict else watched)

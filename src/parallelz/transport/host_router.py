@@ -33,7 +33,11 @@ def open_router(secrets: ClusterSecrets) -> MessageRouter:
 
 
 class HostRouter:
-    """Unix sockets, and a `Router`, which costs nothing until it is used.
+    """The controller's end of all its connections, behind one interface to send and receive.
+
+    Peers on the controller's host can connect through a Unix socket. Others connect through
+    ZeroMQ, which a `Router` serves. Both listen from the start, but `receive` skips the
+    `Router` until it has had traffic, so that a local cluster loses no time on it.
 
     Parameters
     ----------

@@ -64,7 +64,10 @@ def is_part(candidate: object) -> TypeGuard[Iterable[Item]]:
 
 
 def items_of(parts: Iterable[Iterable[T]], dist: str = "b") -> Iterator[T]:
-    """Yield the items of parts in their original order, fetching each part when needed.
+    """Yield the items of a divided sequence in their original order.
+
+    Each part is fetched from `parts` only when it is needed. `dist` says how the sequence was
+    divided: "b" into consecutive blocks, "r" round-robin.
 
     >>> "".join(items_of(["ad", "be", "c"], "r"))
     'abcde'

@@ -42,7 +42,12 @@ class MainName(str):
 
 
 def _pickled(names: dict[str, object]) -> tuple[bytes, list[bytes]]:
-    """Pickle the functions and classes that were defined in this namespace."""
+    """Pickle the user's functions and classes, for a process that a task spawns.
+
+    `names` is the engine's namespace. Return ``(data, buffers)``: one pickle of a dict with the
+    functions and classes by name, and the out-of-band buffers of that pickle. Those that were
+    imported from other modules, or cannot be pickled, are left out.
+    """
     made_here = {
         name: value
         for name, value in list(names.items())

@@ -21,7 +21,13 @@ INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 
 def watch_imports() -> None:
-    """Install hooks for the libraries that are preloaded, or that a task may import."""
+    """Adapt libraries to running in a worker, now or as soon as a task imports them.
+
+    IPython, matplotlib and widgets then send their output to the client, and `SharedMemory`
+    does not unlink the program's blocks when the worker exits. A fork of the program skips the
+    first three, so that they behave as in the program. In every worker, importing one of the
+    user's modules no longer seeds the global random generators.
+    """
     prevent_seeding_on_import()
     if inheriting.program is not None:  # its libraries behave as in the program
         if not internals.has_resource_tracker():  # otherwise the program's tracker knows all

@@ -35,7 +35,17 @@ _POLL_PERIOD_S = 0.01
 
 
 class Failure(NamedTuple):
-    """Why a task has no result, and which items that concerns."""
+    """Why a task has no result, and which items that concerns.
+
+    Attributes
+    ----------
+    error
+        The exception for the user.
+    info
+        The description of the error, in the form in which an engine reports it.
+    items
+        The indices of the affected items in the map's input.
+    """
 
     error: Exception
     info: ErrorInfo

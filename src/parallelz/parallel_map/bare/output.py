@@ -42,7 +42,11 @@ _PARTIAL_MARK = re.compile("\x1e(\x1f[0-9]*)?\\Z")
 
 
 class TaskMarks:
-    """Redirects a worker's stdout and stderr to two files, and marks where each task ends."""
+    """Redirects a worker's stdout and stderr to two files, and marks where each task ends.
+
+    The marks tell the program which task has printed which text. `stdout` and `stderr` are the
+    descriptors of the files.
+    """
 
     def __init__(self, stdout: int, stderr: int) -> None:
         self._sizes = {stdout: 0, stderr: 0}
@@ -80,7 +84,10 @@ def _unbuffered(fd: int) -> io.TextIOWrapper:
 
 
 class WorkerStream:
-    """Reads the stdout or stderr of one worker from its file, in the program."""
+    """Reads the stdout or stderr of one worker from its file, in the program.
+
+    `kind` is "stdout" or "stderr", and `file` is the descriptor of the file.
+    """
 
     def __init__(self, kind: str, file: int) -> None:
         self.kind, self._file = kind, OutputFile(file, READ_BYTES_MAX)
@@ -142,7 +149,17 @@ class OutputRelay:
         return OutputEcho(has_headings=False, is_only_copy=True)
 
     def show(self, texts: Iterable[tuple[int, str, str]], unfinished: Sequence[str]) -> None:
-        """Write what `WorkerStream.read` has yielded, and redraw the unfinished lines."""
+        """Print the workers' new output to the program's stdout and stderr, ordered by task.
+
+        Parameters
+        ----------
+        texts
+            Tuples ``(task, kind, text)``: the number of a task, "stdout" or "stderr", and what
+            the task has printed there.
+        unfinished
+            The lines that running tasks may still change, such as their progress bars. They
+            replace those of the previous call, if the program's output can be redrawn.
+        """
         for task, kind, text in sorted(texts, key=itemgetter(0)):
             if text:
                 self._has_output = True

@@ -138,6 +138,17 @@ class Records(NamedTuple):
     """Consecutive entries of one kind from a worker's file of results and messages.
 
     Only small results (the kind `ITEM`) come several at once.
+
+    Attributes
+    ----------
+    kind
+        `ITEM`, `HEAD`, `FRAMES` or `MESSAGE`.
+    tasks
+        For each entry, the number of its task.
+    bodies
+        For each entry, its pickled data.
+    frames
+        The out-of-band buffers of a large result (the kind `FRAMES`).
     """
 
     kind: int

@@ -73,22 +73,28 @@ class NeedsCluster(Exception):
 class TaskData:
     """Plans how the forked workers get the function and the items of one map.
 
-    Create it just before the fork.
+    The forks inherit both, but a task needs its own copy of any data that it could change.
+    Create this object just before the fork.
 
     Attributes
     ----------
+    columns
+        The inputs of the map, with one sequence for each argument of the function.
     heritage
         The record of the objects that the forks inherit. With it, a result can refer to the
         program's classes and functions instead of bringing copies of them.
     rows
-        Makes a copy of a task's arguments. None: tasks get the inherited items themselves.
+        The object that a worker asks for a copy of a task's arguments. A *row* is the arguments
+        of one call. None: tasks get the inherited items themselves.
     classes
-        The digests and pickles of the classes that `rows` needs, for `class_cache.bring`.
+        A pair ``(digest, pickle)`` for each class that is needed to unpickle the values that
+        items share. Each worker registers these classes with `class_cache.bring`.
 
     Raises
     ------
     NeedsCluster
-        If a task would see other data than on an engine, or if something cannot be pickled.
+        If the function or the items belong to a cluster or cannot be pickled, or if separate
+        copies would cut a link between them, as when an item is part of the function's data.
     """
 
     def __init__(self, call: MapCall) -> None:
@@ -168,7 +174,8 @@ class TaskData:
     def check(self, *, is_seeded: bool) -> None:
         """Give the warnings about the function and items that a map on a cluster would give.
 
-        This may be called after the fork, so that the workers need not wait for it.
+        `is_seeded` says whether the map has a seed. This may be called after the fork, so that
+        the workers need not wait for it.
         """
         function, columns, linter = self._function, self.columns, self._linter
         linter.check_indirect_reads(function, columns, is_seeded=is_seeded, are_forks=True)
@@ -302,7 +309,12 @@ def _code_and_handles_in(function: object) -> list[object]:
 
 
 def _held_once(definition: Definition) -> Definition:
-    """Return a pickled function whose large buffers take memory only once, for all workers."""
+    """Return the pickled function `definition`, with large buffers moved to a file in memory.
+
+    Each task unpickles its own copy of the function, which would duplicate these buffers. From
+    the file, a task gets copy-on-write views instead, so only the pages that it writes take
+    more memory.
+    """
     data, buffers = definition.payload
     if definition.payload.nbytes > VALUE_BYTES_MAX:
         buffers = for_many_readers(buffers)

@@ -107,7 +107,20 @@ class Job(NamedTuple):
 
 
 class Descriptors(NamedTuple):
-    """The files of one worker, and its ends of two pipes."""
+    """The file descriptors through which one forked worker is connected to the program.
+
+    Attributes
+    ----------
+    records
+        The file to which the worker appends its results and messages.
+    stdout, stderr
+        The files that capture what its tasks print.
+    bell
+        A pipe to which the worker writes, so that the program wakes up and reads `records`.
+    lifeline
+        A pipe that only the program holds open for writing. When the program ends, the pipe
+        closes, and the kernel terminates the worker's process group.
+    """
 
     records: int
     stdout: int
@@ -117,9 +130,15 @@ class Descriptors(NamedTuple):
 
 
 class Worker:
-    """The main loop of a forked worker.
+    """Runs the tasks of one map in a forked process, and writes their results for the program.
 
-    It implements `Lender`, so that code in a task can treat the worker as an engine.
+    Code inside a task sometimes needs its engine, for example to get the id of the running
+    task, or to have a function called after each task. `Lender` is the protocol for such
+    requests. A bare fork has no engine, so this class answers them.
+
+    `number` is the worker's index in the map, and serves as its engine id. `own` connects it to
+    the program, and `staging` holds its latest small results until they are written to its
+    file.
     """
 
     has_waiting_task = False
@@ -237,7 +256,10 @@ class Worker:
         self._look(clock())
 
     def _record(self, task: int, value: object) -> None:
-        """Append a result to the worker's file."""
+        """Pickle `value`, the result of the task number `task`, and write it for the program.
+
+        If the task has returned a coroutine, run that first, and use its result.
+        """
         if type(value) is CoroutineType:
             value = event_loop.awaited(value)
             if self._is_forked:
@@ -298,9 +320,10 @@ class Worker:
         descendants.end(each for each in own if not descendants.is_resource_tracker(each))
 
     def _look(self, now_s: float) -> None:
-        """Do the periodic housekeeping between tasks.
+        """Do the periodic housekeeping between tasks; `now_s` is the monotonic time.
 
-        That is: flush small results, collect garbage, and report a changed working directory.
+        This passes the staged small results to the program, collects garbage if memory has
+        grown, and tells the program if a task has changed the working directory.
         """
         stop_alarm()
         self._writer.flush()

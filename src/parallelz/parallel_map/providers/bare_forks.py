@@ -76,12 +76,13 @@ call_in_children(_renew_lock)
 
 
 def run(call: MapCall, worker_count: int, results: MapResults) -> None:
-    """Run a map on forks of the program, and store its results in `results`.
+    """Run a map on `worker_count` forks of the program, and store its results in `results`.
 
     Raises
     ------
     NeedsCluster
-        Before anything has happened; see `TaskData`.
+        If forks cannot handle the function or the items; see `TaskData`. No task has run then,
+        so the caller can run the map on a cluster instead.
     """
     began_s = time.monotonic()
     with ExitStack() as stack:
@@ -159,7 +160,9 @@ def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, s
 
 
 def _resources_of(descriptors: set[int], heritage: Heritage) -> resources.ProgramResources:
-    """Return the program's files, queues, pools and the like.
+    """Find the program's files, queues, pools and the like, which the forks will inherit.
+
+    `descriptors` are the program's open file descriptors, and `heritage` has its variables.
 
     A search of all objects takes longer than the rest of a short map. If the program has
     neither an open file nor a second thread, it could only find queues and databases in memory,

@@ -374,7 +374,12 @@ class _Kept:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether to cache this pickle: changes would be noticed, and its data is small."""
+        """Whether this pickle of a function may be cached for later calls.
+
+        That holds for a function that is pickled by name. For any other, the snapshot must
+        cover all the code and data that the function uses, or `is_unchanged` could miss a
+        change. The snapshot and the pickle together must also fit in `_KEPT_BYTES_MAX`.
+        """
         return self.snapshot is None or (
             self.snapshot.is_complete
             and self.snapshot.nbytes + self.definition.payload.nbytes <= _KEPT_BYTES_MAX

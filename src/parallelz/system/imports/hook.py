@@ -38,7 +38,13 @@ _thread = _Thread()
 
 
 def install() -> None:
-    """Take snapshots of the modules that are imported already, and of each later one."""
+    """Start to record the state of the user's own modules, so that maps can find changes.
+
+    A *snapshot* records a module's variables and the objects that they refer to. This takes one
+    now of each such module that is already imported, and adds an import hook that takes one at
+    the end of each later import. A map compares the modules with their snapshots, and sends its
+    workers what the program has changed. Installed packages and the standard library get none.
+    """
     older = {}
     for name, module in sys.modules.copy().items():
         spec = vars(module).get("__spec__") if type(module) is ModuleType else None

@@ -17,7 +17,12 @@ _WARNING = (
 
 
 def run_exit_handlers(warn: Callable[[str], object]) -> None:
-    """Run the `atexit` handlers that tasks have registered; warn if one deletes a file."""
+    """Run a worker's `atexit` handlers, and warn if they delete files.
+
+    After a plain loop, the handlers that tasks have registered would run only when the program
+    exits. A worker runs them at the end of the map, when the program may still need those
+    files. `warn` is called with the text of the warning for each deleted file.
+    """
     is_running = True
 
     def observe(event: str, arguments: tuple[Any, ...]) -> None:
