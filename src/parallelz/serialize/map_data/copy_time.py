@@ -14,7 +14,11 @@ The real loss is higher, because the first copy and the freeing of copies are no
 
 
 class CopyTime:
-    """The time that one process spends on the copies of one map."""
+    """Adds up the time that one process spends on copying a map's data for each task.
+
+    If the copies take at least the fraction `share_min` of the elapsed time, the user should be
+    told that ``copy=False`` would be faster.
+    """
 
     def __init__(self, share_min: float = 0.5) -> None:
         self._share_min = share_min

@@ -47,7 +47,11 @@ def _values_in(row: Row) -> Members:
 
 
 def _added_bytes(values: Sequence[object]) -> list[int]:
-    """Pickle the values one after another with one memo; return the bytes that each adds."""
+    """Pickle the values one after another with one memo; return the bytes that each adds.
+
+    An object that an earlier value contains is not counted again. So a value that adds much
+    less than its own size shares most of its data with the earlier ones.
+    """
     survey, found = Survey(), []
     for value in values:
         before = survey.size.nbytes

@@ -58,7 +58,11 @@ class RowSource(NamedTuple):
 class Rows:
     """Builds the arguments of the tasks of one map, on a worker.
 
-    `shared` has the pickles of the values that many items share, or is None if there are none.
+    To save pickling, a task may arrive with only the index of its item, or with placeholders
+    for values that many items share. This puts the real values in their place.
+
+    `source` says where the items are, and whether each task gets a copy. `shared` has the
+    pickles of the shared values, or is None if there are none.
     """
 
     def __init__(self, source: RowSource, shared: Payload | None) -> None:

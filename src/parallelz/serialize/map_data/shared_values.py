@@ -65,7 +65,11 @@ class SharedValue:
 
 
 def objects_in(columns: Iterable[Any]) -> list[object]:
-    """Return the items of a map, except those that a range or array creates when it is read."""
+    """Return the items of a map, except those that a range or array creates when it is read.
+
+    `columns` are the map's input sequences. Only lists, tuples and one-dimensional arrays of
+    objects are read, to look for objects that several items share.
+    """
     lists = (
         each
         for each in columns
@@ -155,12 +159,16 @@ def with_placeholders(
     records: dict[int, object],
     depth: int = 0,
 ) -> list[Row]:
-    """Return the rows with placeholders instead of the shared values.
+    """Return the arguments of a map's items, with placeholders for the values that they share.
 
-    `placeholders` has these by the ids of the values. See `replaced` for `records`. Without a
-    `depth`, only arguments and the values in their tuples, lists and dicts are replaced. With
-    one, the search also enters attributes, down to that depth, and each object on the way to a
-    shared value becomes a `Holder`.
+    The shared values are sent only once, and workers put them back. `rows` has one tuple of
+    arguments for each item, and `placeholders` has the placeholders by the ids of the values.
+    `records` collects the rebuilt containers by the ids of the old ones, so that one which
+    occurs twice stays one object.
+
+    Without a `depth`, only arguments and the values in their tuples, lists and dicts are
+    replaced. With one, the search also enters attributes, down to that depth, and each object
+    on the way to a shared value is split into its class and values (a `Holder`).
     """
     if not depth:
         return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
@@ -191,7 +199,12 @@ def shared_numbers_in(values: Iterable[Any]) -> set[int]:
 
 
 class _Entry(NamedTuple):
-    """The pickle of one shared value. `buffers` selects its buffers from the list of all."""
+    """The pickle of one value that many items of a map share.
+
+    `data` is the pickle, and `buffers` selects its out-of-band buffers from the list for all
+    values. `is_small_and_plain` marks a small array or table, which a worker unpickles only
+    once and then copies for each task.
+    """
 
     data: bytes
     buffers: slice
@@ -233,7 +246,11 @@ class SharedPickles:
         self._buffers: list[Buffer] = []
 
     def add(self, value: object, bytes_min: int) -> None:
-        """Pickle a value, and keep it as a shared one if it has at least `bytes_min` bytes."""
+        """Pickle a value that many items of a map share, so that it is sent only once.
+
+        The value gets a placeholder. If its pickle has less than `bytes_min` bytes, it is
+        dropped instead, and travels with each item.
+        """
         memo: list[object] = []
         box = SimpleNamespace(value=value)  # inside an object, arrays arrive writable
         pickled = payload.dump((PLAIN, (box,), {}), classes=self.classes, memo=memo)
@@ -259,12 +276,18 @@ class SharedPickles:
         return self._member_count - len(self._member_ids)
 
     def joined(self) -> Payload:
-        """Return all pickles as one payload, for `SharedLoader`."""
+        """Return the pickles of all shared values as one payload, to send to the workers.
+
+        There, a `SharedLoader` unpickles each value when a task needs it.
+        """
         return Payload(b"", [pickle.dumps(self._index, 5), *self._buffers])
 
 
 class SharedLoader:
-    """Makes copies of the shared values, on an engine.
+    """Unpickles the values that many items of a map share, when a worker's tasks need them.
+
+    `joined` has the pickles of all these values, which were sent only once. A task gets either
+    a copy of its own, or the worker's single one.
 
     Attributes
     ----------

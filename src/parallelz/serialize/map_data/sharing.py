@@ -51,7 +51,10 @@ class Entangled(Exception):
 
 
 class Sharing(ABC):
-    """The base class that finds the shared values of a map, for a client or for bare forks.
+    """Finds the values that many items of a map share, so that each is pickled only once.
+
+    An example is the grid in ``[(grid, 1), (grid, 2), (grid, 3)]``. This is the base class for
+    maps through a client and for maps on bare forks.
 
     Parameters
     ----------
@@ -72,11 +75,18 @@ class Sharing(ABC):
 
     @abstractmethod
     def _comparison(self) -> Comparison | None:
-        """Return what the workers have inherited, if they are forks."""
+        """Return the means to check which objects forked workers have inherited unchanged.
+
+        A pickle can refer to such objects instead of holding them. Return None if the workers
+        are not forks of the program.
+        """
 
     @abstractmethod
     def _overlaps_function(self, rows: Iterable[Row]) -> bool:
-        """Return whether the rows contain a mutable object that the function refers to, too."""
+        """Return whether these arguments and the map's function share a mutable object.
+
+        If they were pickled separately, a task would then see two objects instead of one.
+        """
 
     @property
     @abstractmethod
@@ -86,11 +96,14 @@ class Sharing(ABC):
     @property
     @abstractmethod
     def _copies_small_arrays(self) -> bool:
-        """Whether the workers can copy small arrays from their inherited rows."""
+        """Whether forked workers copy small arrays from the items that they have inherited.
+
+        Such arrays then need no pickle, even if many items share them.
+        """
 
     @property
     def _count_min(self) -> int:
-        """How often a value must occur to be shared."""
+        """How often a value must occur among a map's items to be sent once for all of them."""
         return COUNT_MIN
 
     @property
@@ -146,7 +159,11 @@ class Sharing(ABC):
         return SharedPickles(), []
 
     def _shared(self) -> SharedPickles:
-        """Pickle the shared arguments, and the shared fields of tuples, lists and dicts."""
+        """Pickle the values that many items of the map share, so that each is sent only once.
+
+        This covers whole arguments, and the values in arguments that are short tuples, lists or
+        dicts. The result is empty if one of them cannot be pickled.
+        """
         shared, bytes_min = SharedPickles(), SMALL_BYTES_MAX if self._copies else 0
         for value in repeated_in(self._columns, self._count_min).values():
             # `CallPickler` sends further large ones once, and only to the hosts that need them.
@@ -270,6 +287,9 @@ def _meet(shared: SharedPickles, rows: list[Row]) -> bool:
     """Return whether one item uses several shared values that overlap other ones.
 
     Two values overlap if they contain the same mutable object.
+
+    Each is pickled separately, so that item's task would get two copies of this object. `rows`
+    has the arguments of each item, with placeholders for the values in `shared`.
     """
     counts = Counter(chain.from_iterable(shared.members))
     overlapping = {

@@ -212,7 +212,11 @@ def _may_be_holder(owner: str, function: FunctionType, change: Change) -> bool:
 
 
 def _changes_existing(function: FunctionType, holder: object) -> bool:
-    """Return whether ``self.name = ...`` in a function may change this object."""
+    """Return whether ``self.name = ...`` in `function` may change the existing object `holder`.
+
+    It may in a method of that object's class. A constructor usually does not count, because it
+    sets up a new object.
+    """
     if issubclass(type(holder), type):
         return False  # ``self.mass = mass`` leaves ``Model.mass`` alone
     is_singleton = "__new__" in vars(type(holder))  # ``Backend()`` initializes it again
@@ -247,7 +251,11 @@ def _changes_in_place(function: FunctionType, target: object, change: Change) ->
 
 
 def _may_set_flag(function: FunctionType, key: object) -> bool:
-    """Return whether a function may assign True to an item with this key."""
+    """Return whether a function may assign True to an item with this key.
+
+    Such a function may mark a set-up as done, as in ``state[key] = True``. A key that is
+    computed counts as any key.
+    """
     code = function.__code__
     assigned = {name for _, name in facts_of(code).assignments}
     has_true = any(constant is True for constant in code.co_consts)
@@ -255,7 +263,11 @@ def _may_set_flag(function: FunctionType, key: object) -> bool:
 
 
 def _has_holder(function: FunctionType, change: Change) -> bool:
-    """Return whether a function can get at the object whose attribute has changed."""
+    """Return whether a function can get at the object whose attribute has changed.
+
+    If it can, its ``setattr(config, name, value)`` or ``globals().update(values)`` may have
+    made the change, although its code does not name the attribute.
+    """
     holder = change.node.value
     if function.__globals__ is places.instance_dict_of(holder):  # ``globals().update(values)``
         return True

@@ -83,7 +83,11 @@ def _is_uncertain(module: str, snapshot: Snapshot | None) -> bool:
 
 
 def _is_comparable(value: object) -> bool:
-    """Return whether two imports with the same settings would give the same digest."""
+    """Return whether two imports with the same settings would give the same digest.
+
+    Only then does another digest on a worker show that a setting has not arrived. A value such
+    as ``T0 = time.time()`` differs in each process, and would give a false warning.
+    """
     if issubclass(type(value), type | ModuleType) or _is_clock_reading(value):
         return False
     if type(value) is FunctionType:  # typeguard's import hook adds its helpers to a module

@@ -126,7 +126,12 @@ class Packer:
         return sizes
 
     def dump(self, ranks: Ranks) -> Dump:
-        """Pickle these changes to modules; raise an error if they cannot work on an engine."""
+        """Pickle these changes to modules, so that an engine can repeat them.
+
+        `ranks` maps each change to the `Rank` that tells the engine whether to apply it. This
+        raises an error if a value cannot be pickled, or if its copies would misbehave, as those
+        of a random generator would.
+        """
         edits = [_edit_of(change, rank) for change, rank in ranks.items()]
         slot = tuple((change.key, rank) for change, rank in ranks.items())
         key = (slot, *(id(edit.value) for edit in edits))

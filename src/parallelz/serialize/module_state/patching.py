@@ -308,7 +308,12 @@ class ModuleState:
 
 
 def _names(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - its class is private
-    """Return whether the entries of a `functools.cache` may depend on these variables."""
+    """Return whether the entries of a `functools.cache` may depend on these variables.
+
+    `memoized` is the cached function, and `labels` names the settings that have changed, such
+    as ``config.N``. If so, the engine must clear that cache, or tasks would get outdated
+    results.
+    """
     from parallelz.serialize.module_state.assignments import Code  # slow to import
     from parallelz.serialize.module_state.reached import Reached
 

@@ -52,7 +52,11 @@ class ProgramCode:
         return False
 
     def calls(self, function: FunctionType) -> bool:
-        """Return whether the program mentions a function, unless that is the mapped one."""
+        """Return whether the program may call this function itself, outside the tasks of a map.
+
+        It is enough that its code mentions the name. The mapped function does not count,
+        because the program must name it to start the map.
+        """
         return function.__name__ in self._words and function.__name__ != self._mapped_name
 
     @cached_property
@@ -145,7 +149,10 @@ def _changed_by(code: CodeType) -> frozenset[str]:
 
 
 def _position_of(code: CodeType) -> tuple[str, int]:
-    """Return what identifies a function of the script after it is compiled once more."""
+    """Return what identifies a function of the script after it is compiled once more.
+
+    That is its qualified name and its first line. The code objects themselves would differ.
+    """
     return code.co_qualname, code.co_firstlineno
 
 

@@ -143,7 +143,11 @@ class Reached:
 
 
 def values_in(reached: Reached) -> Iterator[ModuleValue]:
-    """Yield the variables of modules and classes that the code reads."""
+    """Yield the variables of modules and classes that the functions in `reached` read.
+
+    `reached` has the user's code that a map may run. So these are the variables, such as
+    ``config.N``, whose values its workers need.
+    """
     # A function that `eval` has made, as for sympy's `lambdify`, may have no module.
     homes = {each: each.__globals__.get("__name__") for each in reached.functions}
     readers = frozenset(filter(None, homes.values()))  # any may be on the way to a variable

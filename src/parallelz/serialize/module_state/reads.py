@@ -21,7 +21,12 @@ _KEYS_MAX = 100  # a dict with more holds data, not settings
 
 
 class ModuleValue(NamedTuple):
-    """A variable of a module, or an attribute of a class there, and its value here."""
+    """A variable of a module or class that a function reads, with its value in this process.
+
+    For ``config.N``, `module` is "config" and `name` is "N". `readers` names the modules whose
+    functions lead to the variable, if engines import these functions instead of getting them by
+    value. `is_imported` says that the function imports the module in its own body.
+    """
 
     module: str
     name: str  # of an attribute: ``Class.name``
@@ -68,7 +73,12 @@ def values_read_by(function: object) -> Iterator[ModuleValue]:
 def some_rows_of(
     columns: Sequence[Sequence[object]], count_max: int = ROWS_MAX
 ) -> list[list[object]]:
-    """Return the arguments of the first items of a map, and of some later ones."""
+    """Return the arguments of the first items of a map, and of some later ones.
+
+    This sample is searched instead of all items, which would be slow. `columns` has one
+    sequence for each argument. The first `count_max` items are taken, and at most as many that
+    are spread evenly over the map.
+    """
     numbers = range(min(map(len, columns)))
     chosen = {*numbers[:count_max], *numbers[:: len(numbers) // count_max + 1]}
     return [[column[number] for column in columns] for number in sorted(chosen)]

@@ -96,10 +96,13 @@ class SentCode:
 
 
 class EngineWrites:
-    """What initializers and direct calls have set in the modules of engines.
+    """Tells whether an initializer or direct call has set a module's variable on the engines.
 
-    An engine notices by itself if a variable has another value than after its import. Only
-    the code tells whether ``RANK = 0`` was assigned there, too, if the import gives 0.
+    A map must not overwrite such a variable with the program's value. `sent` is the record of
+    the code that engines have run.
+
+    An engine notices by itself if a variable has another value than after its import. Only the
+    code tells whether ``RANK = 0`` was assigned there, too, if the import gives 0.
     """
 
     def __init__(self, sent: SentCode) -> None:

@@ -237,7 +237,12 @@ def _is_guard(change: Change, writer: FunctionType) -> bool:
 
 
 def _is_flag(change: Change, writer: FunctionType) -> bool:
-    """Return whether a change only marks that something was done, like ``state = "up"``."""
+    """Return whether a change only marks that something was done, like ``state = "up"``.
+
+    That is assumed if the new value is a constant in the code of `writer`, the function that
+    assigns it, or if a set has changed. A worker that got such a mark might skip its own
+    set-up.
+    """
     if type(change.node.value) is set:  # ``_loaded.add(name)``
         return True
     constants = writer.__code__.co_consts
@@ -249,7 +254,11 @@ def _is_variable(change: Change) -> bool:
 
 
 def _is_made_on_demand(change: Change) -> bool:
-    """Return whether a change looks like ``if _settings is None: _settings = Settings()``."""
+    """Return whether a change looks like ``if _settings is None: _settings = Settings()``.
+
+    The program may have put its own settings into such an object afterwards, so workers that
+    create a new one might lack them.
+    """
     kind = type(change.value)
     has_settings = (
         issubclass(kind, dict) or is_own(kind.__module__) or kind.__module__ == "types"
@@ -269,7 +278,11 @@ def _reached_from(function: FunctionType) -> set[FunctionType]:
 
 
 def _libraries_of(function: FunctionType) -> set[str]:
-    """Return the packages that a function imports, or whose objects it names."""
+    """Return the packages that a function imports, or whose objects it names.
+
+    The user's own modules are left out. A function that uses a library may set up state inside
+    it, which a worker would not get with the function's variables.
+    """
     facts = facts_of(function.__code__)
     modules = [*facts.imports]
     for name in facts.global_names:

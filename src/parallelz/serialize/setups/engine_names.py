@@ -35,7 +35,13 @@ _TARGET = re.compile(r"""\b(\w+)(?:\.|\[["'])(\w+)(?:["']\])?\s*=(?!=)""")
 
 
 class Setting(NamedTuple):
-    """A client's record of how it has set one variable on its engines, as by `push`."""
+    """A client's record of how it has set one variable on its engines, as by `push`.
+
+    `known_ids` are the engines that existed then. Later engines get the value, too, if
+    `is_persistent`, and an earlier one if `is_outdated`. `is_bound` is false if the variable
+    was only changed in place, or belongs to a module. `pushed` and `local` are fingerprints of
+    the value that was sent (None if unknown), and of the program's own value at that time.
+    """
 
     known_ids: frozenset[int]  # the engines that existed then
     is_persistent: bool  # later engines get it, too
@@ -52,7 +58,11 @@ class _Fingerprint(NamedTuple):
 
 
 def fingerprint_of(value: object) -> _Fingerprint:
-    """Return a fingerprint that identifies a value without keeping it alive."""
+    """Return a fingerprint that identifies a value without keeping it alive.
+
+    It holds a number or short string itself, and only the id of any other object. Comparing two
+    shows whether the program's variable has got another value since it was pushed.
+    """
     kind = type(value)
     is_small = kind in (int, float, bool) or (kind is str and len(value) < _TEXT_LENGTH_MAX)  # type: ignore[arg-type]
     return _Fingerprint(kind, value if is_small else id(value), is_small)

@@ -59,7 +59,11 @@ class Setup:
             self._outer.setdefault(slot, state)
 
     def take_globals(self, before: Mapping[str, Binding], names: Iterable[str] = ()) -> None:
-        """Add globals to this setup: `names`, and all assigned or deleted since `before`."""
+        """Record globals as set by this client or pool, so that they can be undone for others.
+
+        These are `names`, and all that were assigned or deleted since `before` was taken.
+        `before` has the earlier state of each global.
+        """
         changed = [*names, *current_injected_globals().assigned_since(before)]
         self.take((Global(name=name), before.get(name, Binding())) for name in changed)
 
@@ -69,7 +73,11 @@ class Setup:
             self._outer.pop(Global(name=name), None)
 
     def prepare(self) -> None:
-        """Save the present state of everything that `enter` is going to overwrite."""
+        """Save the present state of the variables and objects that this setup will overwrite.
+
+        A *setup* is what the initializers of one client or pool have changed. `enter` puts its
+        values in place, and `leave` restores the saved ones for the tasks of other clients.
+        """
         current_injected_globals().unshadow()
         self._outer = {slot: slot.read() for slot in self._own}
         if self.is_private:

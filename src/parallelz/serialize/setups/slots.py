@@ -42,7 +42,12 @@ _RECORDS = (SimpleNamespace, Namespace, threading.local)
 
 
 class Slot(ABC):
-    """One changeable thing, such as a variable. Two slots for the same thing are equal."""
+    """One thing that an initializer may change, such as a variable or the content of a list.
+
+    An engine reads and writes it to swap between the states of different clients and pools.
+    `holder` is the object that has it, and `name` its name there, if any. Two slots for the
+    same thing are equal.
+    """
 
     def __init__(self, holder: object = None, name: str = "") -> None:
         self.holder: Any = holder
@@ -57,15 +62,15 @@ class Slot(ABC):
 
     @abstractmethod
     def read(self) -> State:
-        """Return the present state."""
+        """Return the present value of this variable or object, for `write` to restore later."""
 
     @abstractmethod
     def write(self, state: State) -> None:
-        """Restore a state."""
+        """Put this variable or object back into a state that `read` has returned earlier."""
 
 
 class Global(Slot):
-    """A name in the engine's namespace."""
+    """Saves and restores one global variable of the engine, which an initializer may set."""
 
     def read(self) -> Binding:
         """Return the global's value, and who has put it there."""
@@ -77,7 +82,7 @@ class Global(Slot):
 
 
 class _Item(Slot):
-    """A variable of a module or of the environment."""
+    """Saves and restores one variable of a module, or one environment variable."""
 
     def read(self) -> State:
         return self.holder.get(self.name, MISSING)
@@ -101,7 +106,7 @@ class _ClassAttribute(Slot):
 
 
 class _Content(Slot):
-    """All items of a container, or all attributes of an object."""
+    """Saves and restores all items of a container, or all attributes of an object."""
 
     def read(self) -> list[object]:
         if type(self.holder) in _MAPPINGS:
@@ -119,7 +124,7 @@ class _Content(Slot):
 
 
 class _Member(Slot):
-    """An attribute in ``__slots__``."""
+    """Saves and restores one attribute that an object has in its ``__slots__``."""
 
     def __init__(self, holder: object, member: MemberDescriptorType) -> None:
         super().__init__(holder, member.__qualname__)
@@ -139,7 +144,10 @@ class _Member(Slot):
 
 
 class _Elements(Slot):
-    """The values in a numpy array that owns its memory, so that no other process sees them."""
+    """Saves and restores the values in a numpy array, which an initializer may change.
+
+    The array must own its memory, so that no other process sees the values being swapped.
+    """
 
     def read(self) -> State:
         return self.holder.copy()
@@ -153,7 +161,7 @@ class _Elements(Slot):
 
 
 class _Directory(Slot):
-    """The working directory, which may have been deleted."""
+    """Saves and restores the working directory, and tolerates that it has been deleted."""
 
     def read(self) -> str:
         try:
@@ -261,7 +269,10 @@ class Reach:
             waiting = [k for k in named if type(k) not in SIMPLE_TYPES and id(k) not in seen]
 
     def _visit(self, value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
-        """Note the state of an object; return those to which it leads."""
+        """Save the state of an object that an initializer could change, to compare it later.
+
+        Return the objects that it refers to, which must be visited, too.
+        """
         kind = type(value)
         if kind in _CONTAINERS:
             slot = _Content(value)

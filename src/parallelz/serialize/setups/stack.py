@@ -56,7 +56,11 @@ class SetupStack:
         self._active: list[Setup] = []
 
     def serve(self, client: SessionId) -> None:
-        """Prepare for the tasks of another client."""
+        """Note that the next tasks come from `client`, so that `use` applies its initializers.
+
+        If it belongs to another program than the previous client, undo what that program's
+        initializers and changes to modules have set on this engine.
+        """
         if program_of(client) != program_of(self._client):
             module_state.end_program()
             self._arrange([])

@@ -129,6 +129,8 @@ def _watched(setup: Setup, find_reach: Callable[[], Reach]) -> Iterator[None]:
     """Record in `setup` which objects and library settings the block changes.
 
     `find_reach` returns a copy of the state that the block could change, for comparing.
+
+    The engine can then undo these changes before it runs a task of another client or pool.
     """
     injected_globals = current_injected_globals()
     if injected_globals.is_of_fork:  # it serves one pool, and looking at data would copy pages
