@@ -17,10 +17,11 @@ from parallelz.system.imports.snapshots import Change, Node, Readings, Snapshot
 
 
 class Baseline:
-    """A flat list of the references that the objects of the user's modules hold at one moment.
+    """A quick test of whether the user's modules have changed since this object was created.
 
-    Comparing two such lists runs in C, so it is much faster than comparing each snapshot's
-    nodes.
+    It keeps a flat list of all references that the objects of the modules hold. Comparing two
+    such lists runs in C, so a repeated map can skip the slow search for changes, object by
+    object. `compared` has the snapshots of the modules, which record their objects.
     """
 
     def __init__(self, compared: Collection[Snapshot]) -> None:

@@ -80,7 +80,7 @@ class Checksum:
         self.is_exact = not reader.has_met_objects
 
     def write(self, data: bytes | pickle.PickleBuffer) -> None:
-        """Add a piece of the pickle."""
+        """Add bytes to the checksum; the pickler calls this as if it wrote to a file."""
         view = pickle.PickleBuffer(data).raw()
         self._sum = zlib.crc32(view, self._sum)
         self.nbytes += len(view)
@@ -175,7 +175,11 @@ class _Reader(pickle.Pickler):
 
 
 class _FlatReader(_Reader):
-    """Reads data of any depth, by putting deep objects into a queue. This is slower."""
+    """Feeds an object's pickle into a checksum, however deeply its data is nested.
+
+    Ordinary pickling exceeds the recursion limit on a long chain of linked objects. This puts
+    the deeper objects into a queue and pickles them afterwards, which is slower.
+    """
 
     def read(self, target: object) -> None:
         self._queue = [target]

@@ -1,6 +1,8 @@
-"""Takes the snapshot of each of the user's modules when its import ends.
+"""Records the variables of each of the user's modules when its import ends.
 
-A module whose objects cannot be read gets no snapshot. Its import never fails for that reason.
+With this record, the *snapshot*, a map finds what the program has changed since, such as
+``config.N = 5``, and sends that to its workers. A module whose objects cannot be read gets no
+snapshot. Its import never fails for that reason.
 """
 
 from __future__ import annotations
@@ -142,7 +144,11 @@ def _announce(name: str) -> None:
 
 
 def _forget(module: ModuleType) -> list[Change]:
-    """Drop the snapshot of a module that is reloaded; return the variables added to it."""
+    """Drop the record of a module's state before a reload; return the variables added since.
+
+    These are the variables that were set after the earlier import. A reload leaves them in
+    place, but they must still count as changes, which maps send to their workers.
+    """
     if (node := snapshots.node_of(module)) is None:
         return []
     node.snapshot.discard()
@@ -171,7 +177,11 @@ def _present_changes() -> list[Change]:
 
 
 def _record_side_effects(before: list[Change]) -> None:
-    """Record what an import has changed in other modules."""
+    """Record what an import has changed in the user's other modules.
+
+    For example, a plugin adds itself to a registry. This record tells such a change from one
+    that the program has made. `before` has the changes that existed before the import began.
+    """
     with suppress(Exception):
         earlier = {change.key: change for change in before}
         for change in snapshots.changes_in(snapshots.current().values(), is_quick=True):

@@ -113,7 +113,11 @@ class Node:
         self._tables = tables
 
     def loosen(self) -> None:
-        """Refer only weakly to the object, and to the containers between it and its module."""
+        """Refer only weakly to the object, and to the containers between it and its module.
+
+        Otherwise this record of a module's state would keep large data or an open file alive
+        after the program has dropped it.
+        """
         if self.parent and not (self.look_up or issubclass(type(self._value), _CODE)):
             try:
                 self.look_up = ref(self._value)
@@ -238,7 +242,11 @@ class Change:
         return self._look_up()
 
     def loosen(self) -> None:
-        """Stop keeping the value alive, if it has much data or an open file."""
+        """Stop keeping the value alive, if it has much data or an open file.
+
+        A change can be stored for as long as the program runs. With a weak reference, deleting
+        the variable still frees the memory or closes the file.
+        """
         value = self.value
         bytes_max = KEPT_BYTES_MAX
         if self.place[0] == ITEM:  # each item of a dict is a change of its own
@@ -333,7 +341,12 @@ class Snapshot:
         self._prepare_views()
 
     def _add_nodes(self, name: str, module: ModuleType) -> list[Link]:
-        """Record each object that the module leads to; return all references among them."""
+        """Record each of the user's objects that can be reached from a newly imported module.
+
+        Return a tuple ``(parent, path, value)`` for each reference that was met: the record of
+        the object that holds it, the steps from the module to it, and the object to which it
+        refers.
+        """
         links: list[Link] = [(None, (name,), module)]
         for parent, path, value in links:  # it grows meanwhile
             if value is not module and (node_of(value) or not _belongs_to_user(path, value)):
@@ -380,7 +393,11 @@ class Snapshot:
             parent.release(loose)
 
     def _prepare_views(self) -> None:
-        """Collect the contents of most nodes in flat lists, which `suspects` compares in C."""
+        """Prepare the fast test of whether the module has changed since its import.
+
+        This copies the contents of its dicts, lists and classes into flat lists, which
+        `suspects` can later compare with the live contents without a loop in Python.
+        """
         self._views: list[Any] = []
         self._unviewed: list[Node] = []
         for node in self.holders:
@@ -423,7 +440,10 @@ class Snapshot:
             self.holders.append(node)
 
     def suspects(self, *, is_quick: bool) -> list[Node]:
-        """Return the nodes that may have changed, after a fast comparison has ruled out others.
+        """Return the records of the module's objects that may have changed since its import.
+
+        A fast comparison rules out the others, so that the caller need not examine each of
+        them.
 
         With `is_quick`, changes to the defaults and attributes of functions are not looked for.
         """
@@ -438,26 +458,40 @@ class Snapshot:
         return found + self.functions
 
     def discard(self) -> None:
-        """Unregister the nodes before a reload, so that the new snapshot gets their objects."""
+        """Forget which objects this record of a module covers, because the module is reloaded.
+
+        An object belongs to only one snapshot. Without this, the one that is taken after the
+        reload would skip the objects that have survived it.
+        """
         for node in (*self.functions, *self.holders, *self.opaque):
             if nodes.get(node.id) is node:
                 del nodes[node.id]
 
 
 def node_of(value: object) -> Node | None:
-    """Return the node of an object, or None if no snapshot has recorded the object."""
+    """Return the record of an object's state at the end of its module's import, or None.
+
+    Only objects that could then be reached from one of the user's own modules have such a
+    record.
+    """
     node = nodes.get(id(value))
     return node if node and node.value is value else None
 
 
 def snapshot_of(name: str) -> Snapshot | None:
-    """Return the snapshot of an imported module."""
+    """Return the record of a module's variables from the end of its import.
+
+    The result is None if the module is not imported, or is not one of the user's own.
+    """
     spec = places.instance_dict_of(sys.modules.get(name)).get("__spec__")
     return getattr(spec, "parallelz_snapshot", None) or None
 
 
 def current() -> dict[str, Snapshot]:
-    """Return the snapshots of the modules in `sys.modules`."""
+    """Return the state after import of each of the user's loaded modules, by module name.
+
+    A map compares these records with the live modules, to find what the program has changed.
+    """
     return {name: snapshot for name in [*own_names] if (snapshot := snapshot_of(name))}
 
 
@@ -518,7 +552,11 @@ def count_as_imported(module: str, names: Collection[str]) -> None:
 
 
 def nodes_in(value: object) -> list[Node]:
-    """Return the snapshot records of an object and of the data in it, except for code."""
+    """Return the records from import time of a module's object and of all data inside it.
+
+    Each record tells what one object held when the import of the user's module ended.
+    Functions, classes and modules are left out, and so are objects without a record.
+    """
     found: dict[Node, None] = {}
     waiting = [value]
     for each in waiting:  # it grows meanwhile

@@ -204,7 +204,7 @@ def pass_signals_until_exit(process: subprocess.Popen[bytes], numbers: Sequence[
 
 
 class Exit(NamedTuple):
-    """How a child has ended."""
+    """The exit code of a child process, negative for a signal, and its peak memory use."""
 
     code: int
     peak_bytes: int = 0  # of its memory; only Linux kills for lack of it

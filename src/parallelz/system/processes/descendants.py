@@ -55,7 +55,10 @@ if sys.platform == "linux":
 
 
 def tick_s() -> float:
-    """Return by how much `Process.started_s` may be too early."""
+    """Return the resolution of the start times of processes, in seconds.
+
+    The system rounds them down, so `Process.started_s` may be too early by this much.
+    """
     if sys.platform == "linux":
         return 1 / os.sysconf("SC_CLK_TCK")
     return 1 / 64 if sys.platform == "win32" else 0.0
@@ -83,7 +86,10 @@ def find(pid: int) -> Process | None:
 
 
 def latest_pid() -> int:
-    """Return the pid that was given out last; 0 if the system does not say."""
+    """Return the pid that was given out last; 0 if the system does not say.
+
+    If two calls return the same pid, no process has started on this host in between.
+    """
     try:
         return int(_read("loadavg").split()[-1])
     except (OSError, ValueError, IndexError):
@@ -119,7 +125,10 @@ def may_have_had_child() -> bool:
 
 
 class ProcessTree:
-    """A snapshot of the processes of this host."""
+    """Lists the processes of this host once, so that the descendants of any can be looked up.
+
+    `processes` maps each pid to its description. Later starts and exits are not reflected.
+    """
 
     def __init__(self) -> None:
         self.processes: dict[int, Process] = {}

@@ -20,9 +20,10 @@ _BUFFERS_MAX = 1024  # IOV_MAX
 
 
 class PrivateFile:
-    """A file descriptor of parallelz that forks of the program do not keep.
+    """A descriptor of parallelz, such as the end of a pipe, that is closed in forked workers.
 
-    `fork_program` closes it in the fork, unless it is among that fork's `own` descriptors.
+    A copy in a worker would keep the other end from noticing that the program has closed it. A
+    fork keeps it only if it is among the `own` descriptors that are passed to `fork_program`.
     """
 
     def __init__(self, fd: int) -> None:

@@ -264,7 +264,11 @@ def send_files(channel: socket.socket, data: bytes, files: Iterable[int]) -> Non
 def receive_files(
     channel: socket.socket, bytes_max: int, count_max: int
 ) -> tuple[bytes, list[int]]:
-    """Return a message of `send_files`, and its files."""
+    """Receive a message with open files from a Unix socket; return its bytes and descriptors.
+
+    The other process sends it with `send_files`. At most `bytes_max` bytes and `count_max`
+    descriptors are received.
+    """
     if sys.platform == "win32":
         raise _no_forks()
     return socket.recv_fds(channel, bytes_max, count_max)[:2]

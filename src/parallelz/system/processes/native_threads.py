@@ -23,12 +23,18 @@ _FUTEX_PRIVATE_FLAG = 128  # no other process can end the wait
 
 
 def has_native_threads() -> bool:
-    """Return whether there is a thread that is neither Python's nor known to be harmless."""
+    """Return whether a compiled library runs a thread here, which could make a fork hang.
+
+    Python's own threads do not count, nor do those that are known to be harmless.
+    """
     return thread_count() > len(sys._current_frames())
 
 
 def thread_count() -> int:
-    """Return the number of threads, without those that are known to be harmless."""
+    """Count the threads of this process, including those that compiled libraries have started.
+
+    Threads that are known to do no harm to a fork, such as those of ZeroMQ, are left out.
+    """
     return len(list(_threads()))
 
 

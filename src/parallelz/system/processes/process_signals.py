@@ -93,7 +93,11 @@ if sys.platform == "win32":
 
 @contextlib.contextmanager
 def blocked(numbers: Iterable[int]) -> Iterator[None]:
-    """Hold these signals back during a block that forks."""
+    """Delay these signals until the end of the `with` block; on Windows, do nothing.
+
+    Use it around a fork, so that no signal reaches the child before it has set its own
+    handlers.
+    """
     if sys.platform == "win32":
         yield
     else:

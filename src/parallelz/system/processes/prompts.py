@@ -32,7 +32,11 @@ def can_prompt(*, is_background: bool = False) -> bool:
 
 
 def start_shielded(command: Sequence[str], *, keeps_terminal: bool) -> subprocess.Popen[bytes]:
-    """Start a program with three unbuffered pipes, so that Ctrl-C does not end it."""
+    """Start a program with three unbuffered pipes, so that Ctrl-C does not end it.
+
+    With `keeps_terminal`, it can still ask the user at the terminal, as ssh does for a
+    password.
+    """
     command = [shutil.which(command[0]) or command[0], *command[1:]]
     how: dict[str, Any] = {}
     if sys.platform == "win32":

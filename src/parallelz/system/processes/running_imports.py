@@ -14,7 +14,10 @@ _stalled: set[str] = set()
 
 
 def wait_for_imports() -> None:
-    """Wait while other threads import, as long as new modules keep appearing.
+    """Before a fork, wait until other threads have finished their imports.
+
+    The fork would inherit half-imported modules, which nobody would finish. The wait also ends
+    if no new module has appeared for `STALL_MAX_S`.
 
     An import may never end: its module may run a server, or wait for this very thread.
     """

@@ -63,7 +63,9 @@ class Archives:
         self._held: dict[int, io.BytesIO] = {}  # by the index of the output
 
     def begin_worker(self) -> list[Callable[[], object]]:
-        """Make writes to these streams fail in this worker; return what to call after tasks.
+        """Guard the program's archives and compressed files against writes in this worker.
+
+        Writing to a zip archive raises OSError. Return the functions to call after each task.
 
         Writes to a compressed file are buffered at first. If the same task closes the file,
         they are written. Otherwise the task fails when it ends.

@@ -86,7 +86,11 @@ def _is_stream(file: OpenDescriptor) -> bool:
 
 
 def has_process_lock(objects: list[object]) -> bool:
-    """Return whether any of these objects is a lock that works between processes."""
+    """Return whether any of these objects is a lock that works between processes.
+
+    If a map's function has such a lock, its tasks may take turns on the program's connections,
+    so the workers keep sharing them.
+    """
     semaphores = instances(objects, _SEMAPHORE)
     return bool(instances(objects, *_LOCKS)) or any(
         each.get_value() == 1 for each in semaphores

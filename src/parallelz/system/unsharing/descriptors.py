@@ -73,7 +73,10 @@ class OpenDescriptor(NamedTuple):
         return self.is_same_file_as(self.fd)
 
     def has_changed(self) -> bool:
-        """Return whether any process has written to the file since it was described."""
+        """Return whether the file's size or modification time differs from the recorded one.
+
+        This shows that some process, such as a worker, has written to the file since then.
+        """
         if not self.is_open():
             return False
         now, before = os.fstat(self.fd), self.status
@@ -110,7 +113,11 @@ class OpenDescriptor(NamedTuple):
 
 
 def describe(fds: Iterable[int]) -> dict[int, OpenDescriptor]:
-    """Describe each of these descriptors that workers inherit; the keys are their numbers."""
+    """Record the path, status, flags and position of the descriptors that workers inherit.
+
+    With these, a worker can open a file again, and the program can notice writes to it. The
+    keys are the descriptors. The standard input and those of parallelz itself are left out.
+    """
     found: dict[int, OpenDescriptor] = {}
     if sys.platform != "win32":
         for fd in set(fds) - private_descriptors() - {0}:

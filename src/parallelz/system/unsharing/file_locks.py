@@ -22,9 +22,12 @@ from parallelz.system.unsharing.descriptors import OpenDescriptor
 def share_locks(
     files: Iterable[OpenDescriptor], substitute: Callable[[object, object], object]
 ) -> list[Callable[[], object]]:
-    """Replace `fcntl.flock` for later forks; return the functions to call after each task.
+    """Let workers call `flock` on a file that the program has locked, without waiting forever.
 
-    `substitute` is called with the old function and the new one.
+    In this process and its later forks, `fcntl.flock` on such a file locks a byte of a
+    temporary file instead, so the workers still take turns. `substitute` is called with the old
+    function and the new one. Return the functions to call after each task, which release these
+    locks.
     """
     after_task: list[Callable[[], object]] = []
     locked = locked_among(files)

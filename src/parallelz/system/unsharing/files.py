@@ -30,13 +30,20 @@ _PLAIN = (*LAYERS, io.BufferedReader)
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the program's objects that `OpenFiles` must be given."""
+    """Return the classes of objects that use open files, such as streams and log handlers.
+
+    Before a map forks, the caller collects the program's instances of these classes. It passes
+    them to `OpenFiles`, which keeps the workers from damaging their files.
+    """
     names = (_DATABASE, _CODEC, *archives.KINDS, *LOG_HANDLERS, *native_outputs.CACHING)
     return (*_PLAIN, *imported(*names))
 
 
 class OpenFiles:
-    """The files that the program has open when it forks. Creating this flushes them.
+    """Keeps forked workers from disturbing or damaging the files that the program has open.
+
+    Each worker gets its own position for reading, and unsafe writes cause a warning. Create
+    this just before the fork; that flushes the files.
 
     Parameters
     ----------
@@ -91,7 +98,12 @@ class OpenFiles:
         self.native_outputs = native_outputs.outputs_among(self._others)
 
     def begin_worker(self, warn: Callable[[str], object]) -> list[Callable[[], object]]:
-        """Stop sharing the program's files; return the functions to call after each task."""
+        """Give this new worker its own position in the program's files, and watch its writes.
+
+        Return the functions to call after each task, which write out the text that it has
+        buffered. `warn` is called with a message if a task writes in a way that may lose or
+        damage data.
+        """
         warn = cache(warn)
         self._buffered_at_start = self._buffered_in_c()
         readable = [each for each in self._others if each.is_readable and each.is_open()]
@@ -131,7 +143,11 @@ class OpenFiles:
         return buffered_bytes(fds) if fds else {}
 
     def end_worker(self, warn: Callable[[str], object]) -> None:
-        """Warn about the data of tasks that is still in the caches of compiled libraries."""
+        """Warn if tasks have left unwritten data in the buffers of C, HDF5 or netCDF.
+
+        Call this when the worker ends. Such data belongs to a file that the program has open,
+        and several workers cannot write it there without damaging the file.
+        """
         for fd, _ in self._buffered_in_c().items() ^ self._buffered_at_start.items():
             warn(damage_text(self.descriptors[fd].path))
         for path in native_outputs.with_unsaved_data(self.native_outputs, self._objects):

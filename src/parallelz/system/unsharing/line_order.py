@@ -19,10 +19,11 @@ _SEVERAL = -1
 
 
 class LineOrder:
-    """Records which workers write to the program's text files. Create it before the fork.
+    """Notices if several workers write to one text file of the program, to warn about that.
 
-    `files` has each file with its layers from `plain_files`. The files of log handlers among
-    the `objects` get no warning.
+    The lines are then not in the order of the map's items. Create this before the fork. `files`
+    maps each writable file to its Python objects, the topmost first. The files of log handlers
+    among the `objects` get no warning.
     """
 
     def __init__(self, files: Mapping[OpenDescriptor, list[Any]], objects: list[Any]) -> None:

@@ -20,7 +20,12 @@ _SQLITE_SUFFIXES = ("-journal", "-wal", "-shm")
 
 
 def outputs_among(files: Iterable[OpenDescriptor]) -> list[OpenDescriptor]:
-    """Return the writable files, without the kinds that processes share on purpose."""
+    """Return the open files that a compiled library, such as HDF5, could damage from a fork.
+
+    These are the writable ones, without those that processes share on purpose: SQLite
+    databases, logs, and files that are mapped, deleted or in shared memory. The caller watches
+    them, and warns if tasks write to one.
+    """
     found = [
         each
         for each in files
@@ -50,7 +55,11 @@ def _is_database(file: OpenDescriptor) -> bool:
 
 
 def flush_caches(objects: list[object]) -> None:
-    """Flush the files of h5py, netCDF4 and PyTables that are among these objects."""
+    """Flush the files of h5py, netCDF4 and PyTables that are among these objects.
+
+    These libraries hold written data in memory. After a flush before the fork, any data that a
+    worker still holds must come from its tasks.
+    """
     flushes = [each.sync for each in instances(objects, "netCDF4.Dataset") if each.isopen()]
     flushes += (each.flush for each in instances(objects, "tables.File"))
     files = set()

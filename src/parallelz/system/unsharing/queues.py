@@ -19,7 +19,12 @@ WARNING = (
 
 
 class InheritedQueues:
-    """Watches a worker's copies of the program's queues. Create it when the worker starts."""
+    """Notices data that tasks put into a forked worker's copies of the program's queues.
+
+    The program's threads do not exist in the fork, so nobody takes that data, and the user must
+    be warned. Create this when the worker starts, with the program's `objects`, among which it
+    looks for queues.
+    """
 
     def __init__(self, objects: list[object]) -> None:
         queues = instances(objects, *KINDS)
@@ -29,7 +34,12 @@ class InheritedQueues:
         self._own_ids: set[int] = set()  # of queues that tasks have made or read
 
     def watch_unknown(self) -> None:
-        """Also watch queues of the program that were not found earlier, once they are used."""
+        """Also watch queues of the program that were not found earlier, once they are used.
+
+        This patches the classes of `queue`. If a task puts data into a queue that this worker
+        has neither created nor read, the program will never get it, and `have_grown` reports
+        that.
+        """
         for kind in imported("queue.Queue", "queue.LifoQueue", "queue.PriorityQueue"):
             # Subclasses may override these three, so they are looked up for each call.
             for name, note in (

@@ -13,14 +13,20 @@ from parallelz.system.unsharing.screen import leave_screen
 
 
 def kinds() -> frozenset[type]:
-    """Return the classes of the program's objects that `ProgramResources` must be given."""
+    """Return the classes of files, connections, pools and queues that forks cannot just share.
+
+    Before a map forks, the caller collects the program's instances of these classes. It passes
+    them to `ProgramResources`, which makes them safe to use in the workers.
+    """
     return frozenset(
         [*files.kinds(), *connections.kinds(), *thread_pools.kinds(), *imported(*queues.KINDS)]
     )
 
 
 class ProgramResources:
-    """The files, connections, pools and queues that the program has open during a map.
+    """Keeps a map's forks from sharing the program's open files, connections, pools and queues.
+
+    Otherwise tasks would move each other's file positions, or read each other's answers.
 
     Create it just before the fork. Drop it after the map, because it keeps these objects alive.
 
@@ -81,7 +87,10 @@ class ProgramResources:
         leave_screen()
 
     def check_queues(self, warn: Callable[[str], object]) -> None:
-        """After a worker's last task: warn about data that stays in the program's queues."""
+        """Warn if tasks have put data into the program's queues; call it after the last task.
+
+        The worker has only copies of these queues, so the program never gets that data.
+        """
         if self._queues.have_grown():
             warn(queues.WARNING)
 

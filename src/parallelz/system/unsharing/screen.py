@@ -9,7 +9,11 @@ _windows: list[object] = []  # freeing one would talk to the screen
 
 
 def leave_screen() -> None:
-    """Make pyplot and its open figures draw with Agg, if they have used windows."""
+    """Switch matplotlib's pyplot and its open figures to Agg, which draws without windows.
+
+    A forked worker calls this, because only the program can use its connection to the screen.
+    It does nothing unless pyplot has an interactive backend.
+    """
     if (pyplot := sys.modules.get("matplotlib.pyplot")) is None:
         return
     with contextlib.suppress(AttributeError):  # it has no backend yet, or other private names

@@ -20,7 +20,11 @@ def kinds() -> tuple[type, ...]:
 
 
 def reset(objects: list[object]) -> None:
-    """Make each pool start new threads when a task uses it."""
+    """Make the inherited pools and event loops among `objects` usable in this new fork.
+
+    A fork lacks the threads of its parent, so a task would wait forever for such a pool. After
+    this, each pool starts new threads or processes when a task uses it.
+    """
     for name, reset_one in _RESETS.items():
         for each in instances(objects, name):
             reset_one(each)

@@ -40,7 +40,11 @@ def plain_files(objects: Iterable[Any]) -> dict[io.FileIO, list[Any]]:
 
 
 def flush_before_fork(layers: list[Any]) -> None:
-    """Write what the program has buffered, so that it comes before the lines of tasks."""
+    """Write what the program has buffered, so that it comes before the lines of tasks.
+
+    `layers` are the objects that make up one open file: the text wrapper, the buffer and the
+    raw file.
+    """
     for layer in layers:
         with contextlib.suppress(OSError, ValueError):  # the program will meet that itself
             layer.flush()
