@@ -94,7 +94,10 @@ CacheChoice = bool | str | os.PathLike[str] | Cache
 
 
 def cache_of(value: object) -> Cache | None:
-    """Return the cache for a value of the option ``cache``."""
+    """Return the `Cache` that the user's option ``cache`` selects, or None for no caching.
+
+    True selects the default directory, and a path selects that directory.
+    """
     if value is None or value is False:
         return None
     if value is True:
@@ -111,7 +114,10 @@ AnyView = Any
 
 
 class CachedCalls:
-    """The calls of one map, or one single call, of a view that has a cache.
+    """Runs one map or single call with a cache, and submits only what is not stored there.
+
+    New results are stored as they arrive. `view` provides the cache and submits the tasks.
+    `kind` is `PLAIN`, or `BOUND` for a call that gets the engine's namespace, which is refused.
 
     Raises
     ------
@@ -339,7 +345,10 @@ class CachedCalls:
         )
 
     def _report(self) -> None:
-        """Say how many results were found, or what has changed if there were none."""
+        """Print how many of a map's results came from the cache, and reset the counts.
+
+        If none did, print the reason if it is known, such as a change to the function's code.
+        """
         share = f"{self._found_count:,} of {self._count:,}"
         text = f"Found {share} results of {self._name} in the cache"
         if self._found_count:
@@ -485,7 +494,10 @@ class CachedCalls:
         self._entries.add(entries)
 
     def _warn(self, cause: str) -> None:
-        """Say why results are not stored, once for each state of the function."""
+        """Warn that results are not being cached because of `cause`.
+
+        The warning comes only once for each version of the function and the data that it reads.
+        """
         if (self._keys.digest, "not stored") not in self._use.said:
             self._use.said.add((self._keys.digest, "not stored"))
             self._use.warn_once(not_kept_text(self._name, cause))
@@ -610,7 +622,8 @@ def _check_engines(names: EngineNames, found: Fingerprint) -> None:
     """Raise CannotCache if code reads a variable that may have been set on the engines.
 
     This program does not know the value of such a variable, so the cache key cannot cover it.
-    `found` describes the code, and `names` has the names that were set on the engines.
+    `found` lists the variables that the cached function reads, and `names` has those that were
+    set on the engines, as by `push`.
     """
     _check_names(names, found)
     for module, name in found.module_variables if names.mentioned else ():
@@ -639,7 +652,11 @@ def _check_names(names: EngineNames, found: Fingerprint, allowed: Collection[str
 
 
 def _may_have_changed(names: EngineNames, module: ModuleType, name: str) -> bool:
-    """Return whether direct calls or initializers may have set a variable of a module."""
+    """Return whether code that was run on the engines may have set the variable `module.name`.
+
+    The cache cannot know its value then. `names` records the names that initializers and calls
+    on particular engines have mentioned and assigned.
+    """
     if name in names.written and module.__name__.rpartition(".")[2] in names.mentioned:
         return True
     called = (vars(module).get(word) for word in names.mentioned & vars(module).keys())
@@ -652,7 +669,12 @@ def _may_have_changed(names: EngineNames, module: ModuleType, name: str) -> bool
 
 
 def _sets_environment(origins: Origins) -> bool:
-    """Return whether an initializer may set environment variables."""
+    """Return whether the code of any initializer seems to use environment variables.
+
+    `origins` has the initializers with their arguments. If one may set variables, the engines'
+    environment can differ from the program's, so the cache relies on the initializer's digest
+    instead.
+    """
     found = (pickling(None, Fingerprint, (function, call))[0] for function, call, _ in origins)
     return any(each.words & ENVIRONMENT_WORDS for each in found)
 
@@ -660,7 +682,11 @@ def _sets_environment(origins: Origins) -> bool:
 def _parts_of_initializers(
     connection: Connection, origins: Origins, versions: EngineVersions, mode: MapMode
 ) -> dict[str, bytes]:
-    """Return a digest for each initializer, because it may change the settings of libraries."""
+    """Return a digest of each initializer and its arguments, by label, for the cache key.
+
+    An initializer may change the settings of libraries, and thus the results. So results that
+    were cached with another initializer must not be reused.
+    """
     parts = {}
     names = connection.engine_names
     for number, (function, call, sent) in enumerate(origins, 1):

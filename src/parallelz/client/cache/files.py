@@ -61,7 +61,10 @@ class Files:
         return self._known[question]
 
     def prefetch(self, questions: Iterable[Question]) -> None:
-        """Ask an engine these questions together, because they will probably be needed."""
+        """Get the answers to many questions about remote files at once, to save round trips.
+
+        Later calls of `ask` find them remembered. This does nothing if the files are local.
+        """
         if self.is_remote and (
             new := [*{each for each in questions if each not in self._known}]
         ):

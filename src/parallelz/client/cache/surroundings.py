@@ -97,7 +97,12 @@ class EngineSurroundings:
         return [each for each in listed(self._connection, self._targets) if each in present]
 
     def _find_remote(self) -> Directories | None:
-        """Return where the engines work, unless this host has the same files."""
+        """Return the engines' directories if the cache must ask an engine to check files.
+
+        These are the working directory and the home directory, with the path separator. Return
+        None if the client can check the files itself, as when engines run on this host or share
+        its working directory.
+        """
         engines, use = self._connection.ledger.engines, self._use
         hosts = {engines[each].peer.host_id for each in self._engine_ids() if each in engines}
         if host_id() in hosts or any((host, self.cwd) in use.sharing for host in hosts):

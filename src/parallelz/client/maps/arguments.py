@@ -18,7 +18,11 @@ _BY_KEYWORD = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWOR
 
 
 def check_lengths(sequences: Sequence[Iterable[object]], *, strict: bool | None) -> None:
-    """Warn if known lengths differ and `strict` is None; raise ValueError if it is true."""
+    """Warn if the inputs of a map have different lengths, because it would drop items.
+
+    A map ends with its shortest input, as `zip` does. If `strict` is true, raise ValueError
+    instead of warning; if it is False, do nothing. Inputs of unknown length are not compared.
+    """
     if len(sequences) < 2 or not (strict or strict is None):
         return
     lengths = [length for length in map(length_of, sequences) if length is not None]
@@ -84,7 +88,10 @@ def check_keywords(function: Any, filled_count: int, keywords: Mapping[str, obje
 
 
 def refuse_cache(cache: object, what: str) -> None:
-    """Raise CannotCache if a view has a cache, because `what` would silently do without it."""
+    """Raise CannotCache if a view has a cache, but the user calls a method that ignores it.
+
+    `cache` is the view's cache, or None. `what` names the method for the error message.
+    """
     if cache is not None:
         raise CannotCache(
             f"cache applies to map, imap and apply, but not to {what}. Use"

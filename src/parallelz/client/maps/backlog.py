@@ -20,7 +20,10 @@ UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
 
 
 class Backlog:
-    """Counts the results that wait behind a slow item, and the memory that they take.
+    """Decides how far an ordered lazy map may run ahead while it waits for a slow item.
+
+    Going on keeps the engines busy, but the later results pile up in memory until the slow one
+    arrives. So this counts those results and their bytes, and stops at a limit.
 
     Parameters
     ----------
@@ -51,7 +54,10 @@ class Backlog:
         self._has_failed = False
 
     def add(self, number: int, task: TaskRef) -> None:
-        """Note a task that has been submitted."""
+        """Track a submitted task, so that its result counts as waiting once it has arrived.
+
+        `number` is the key under which the map knows the task, and later passes to `remove`.
+        """
         self._unmeasured[number] = task
 
     def remove(self, number: int) -> None:
@@ -60,7 +66,11 @@ class Backlog:
         self._nbytes -= self._sizes.pop(number, 0)
 
     def measure(self) -> None:
-        """Add up the sizes of the tasks that have ended since the last call."""
+        """Add the results that have arrived since the last call to the memory that is in use.
+
+        This also notes failed tasks and the number of engines. `wants_more` decides by these
+        figures whether the map submits more items.
+        """
         self._engine_count = max(self._count_engines(), 1)
         for number, (submission, place) in [*self._unmeasured.items()]:
             if (answer := submission.answers[place]) is None:

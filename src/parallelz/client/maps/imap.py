@@ -133,7 +133,10 @@ class Group:
 
 
 class Feed:
-    """Reads the input of a map as far as it is asked to, and submits it.
+    """Reads the input of a lazy map on demand, and submits its items as tasks.
+
+    `sequences` has one iterable for each argument of the function, and each task gets
+    `chunksize` items. `streams` gives each item its random seed, if the map has one.
 
     Parameters
     ----------
@@ -354,7 +357,10 @@ class LazyMapIterator(ResultIterator):
             backlog.add(number, (group.submission, place))
 
     def _is_exhausted(self) -> bool:
-        """Return whether no result or error follows. This may read the input."""
+        """Return whether the map has nothing more to deliver, neither a result nor an error.
+
+        To find that out, this may read and submit more of the input.
+        """
         self._read_ahead()
         return not (self._items or self._pending) and self._error is None
 

@@ -64,7 +64,9 @@ def check_sequences(method: str, sequences: Sequence[object]) -> None:
 
 
 def slices(length: int, part_count: int, dist: str = "b") -> list[slice]:
-    """Return the slice of each part.
+    """Return the slices that divide `length` items into `part_count` nearly equal parts.
+
+    `dist` is "b" for consecutive blocks, or "r" for round-robin.
 
     >>> slices(10, 4)
     [slice(0, 3, None), slice(3, 6, None), slice(6, 8, None), slice(8, 10, None)]
@@ -78,7 +80,9 @@ def slices(length: int, part_count: int, dist: str = "b") -> list[slice]:
 
 
 def partition(sequence: Sliceable, part_count: int, dist: str = "b") -> list[Item]:
-    """Divide a sequence into `part_count` parts, some of which may be empty.
+    """Divide a sequence into `part_count` nearly equal parts, some of which may be empty.
+
+    `dist` is "b" for consecutive blocks, or "r" for round-robin.
 
     >>> partition(range(5), 2)
     [range(0, 3), range(3, 5)]

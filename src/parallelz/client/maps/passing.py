@@ -79,7 +79,12 @@ def passed(
 
 
 def tell_of_repeats(of_map: MapFunction, function: Fixed, columns: Sequence[Any]) -> None:
-    """Tell the user if the copies of data that the items share may fill the memory."""
+    """Tell the user if a map's items share large data, whose copies may fill the memory.
+
+    When items are pickled one by one, each gets its own copy of what they share. This estimates
+    the total from the first items. `columns` has the map's inputs, one sequence for each
+    argument.
+    """
     definitions, count = of_map.connection.definitions, known_count(columns)
     rows = [*islice(zip(*columns, strict=False), repeats.sample_count(count))]
     with comparing(definitions.comparison()):

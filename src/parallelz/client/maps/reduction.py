@@ -78,7 +78,11 @@ def reduced(
 
 
 def _windows(sequence: Iterable[object], engine_count: int) -> Iterator[list[ResultValue]]:
-    """Yield the items in lists: all at once if they exist already, otherwise as they come."""
+    """Yield the input of a reduction in batches, so that an iterator need not fit in memory.
+
+    An input with a length is one batch. From an iterator, a batch has about `WINDOW_BYTES` of
+    data, or a few results of tasks, but at least two items per engine if that many are left.
+    """
     if isinstance(sequence, Sized):
         yield from filter(None, [list_as_read(*as_arguments([sequence]))])
         return

@@ -27,6 +27,9 @@ _ALL_INDICES = range(sys.maxsize)
 class Streams:
     """The seed of a view, and the index of the random stream that each call derives from it.
 
+    Each call thus gets its own random numbers, which are the same in every run, whichever
+    engine runs it. The seed and the index travel as extra arguments of the call.
+
     Attributes
     ----------
     seed
@@ -66,9 +69,10 @@ class Streams:
         return self.seeded(call, next(self.calls))
 
     def recorded(self, options: TaskOptions | None) -> TaskOptions:
-        """Add the seed to the tags of tasks.
+        """Return the task options with the seed added as a tag, so that the history records it.
 
-        Equal calls get the same object, so that they travel as one message.
+        Repeated calls with the same `options` return the same object, which lets their tasks
+        travel in one message. Raise ValueError if the user has given that tag another value.
         """
         last = self._recorded
         if last is None or last[0] is not options:

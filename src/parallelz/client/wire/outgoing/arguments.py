@@ -157,16 +157,21 @@ def dump_waiting(call: payload.Call) -> payload.Payload:
 
 
 def current() -> OpenCall | None:
-    """Return the call that this thread is pickling, or None."""
+    """Return the call whose arguments this thread is pickling, or None if there is none.
+
+    An `AsyncResult` that is being pickled uses this to learn that it is an argument of a task,
+    and to register as an input of that task.
+    """
     if isinstance(_local.call, Ledger):
         _local.call = OpenCall(_local.call)
     return _local.call
 
 
 def in_place(get: Callable[[], object]) -> tuple[object, ...]:
-    """Return a value for `__reduce__` that unpickles as what `get` returns.
+    """Return a value for `__reduce__` that makes an `AsyncResult` unpickle as its plain value.
 
-    `get` fetches a task's result, and may wait for it.
+    `get` fetches that value, and may wait for it. If the task has failed, its error reaches the
+    caller that submits, instead of being reported as a pickling error.
     """
     try:
         value = get()

@@ -95,7 +95,11 @@ class Seen:
         self.varying: set[str] = set()
 
     def note(self, argument: object, *, takes_bytes: bool) -> bool | None:
-        """Remember an argument; return whether it is new, or None if that cannot be known."""
+        """Remember an argument of a call; return whether no earlier call had the same object.
+
+        Return None if the object cannot be tracked, because it allows no weak reference. With
+        `takes_bytes`, large strings and bytes are tracked anyway, by a sample of their content.
+        """
         key = id(argument)
         if isinstance(argument, bytes | bytearray | str):  # these have no weak references
             if not takes_bytes or len(argument) <= VALUE_BYTES_MAX:
@@ -112,7 +116,7 @@ class Seen:
         return is_new
 
     def knows(self, argument: object) -> bool:
-        """Return whether an earlier call had this object."""
+        """Return whether this very object was an argument of an earlier call of the client."""
         return self._arguments.get(id(argument)) is argument
 
     def expects_repeat(self, argument: object, *, is_changed: bool) -> bool:
@@ -196,7 +200,8 @@ class CallPickler:
     def is_separated_by(self, classes: Classes) -> bool:
         """Return whether calls with objects of these classes must be pickled with the function.
 
-        See `_would_separate` for the reason.
+        That is so if the classes' methods read a global with a mutable object that the function
+        reaches in another way. Separate pickles would give the task two copies of that object.
         """
         kinds = (class_with(each.id) for each in classes.values())
         return bool(self.ids and classes) and self._would_separate(tuple(kinds))
@@ -325,7 +330,10 @@ class CallPickler:
             return False
 
     def _apart(self, call: Call) -> list[object]:
-        """Return the large, repeated arguments of a call."""
+        """Return the large arguments of a call that other calls have, too.
+
+        These are pickled apart from the call, so that each engine gets them only once.
+        """
         found, repeated = [], self._repeated or set()
         for argument in self._values_in(call, lambda each: id(each) in repeated):
             if id(argument) in repeated and self._is_worth_part(argument):
@@ -365,7 +373,12 @@ class CallPickler:
         return {*repeated}
 
     def _find_repeated(self, nbytes: int) -> set[int]:
-        """Return the ids of the arguments that other calls have, too, or probably will."""
+        """Return the ids of the arguments that other calls have, too, or probably will.
+
+        If they are large, each engine gets them only once. A map compares its own calls, and a
+        single call is compared with the client's earlier ones. `nbytes` is the pickled size of
+        the current call.
+        """
         if len(self._calls) > 1:
             return self._repeated_in_map()
         if (seen := self._seen) is None:

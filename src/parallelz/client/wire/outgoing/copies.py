@@ -42,10 +42,11 @@ class Copies:
         self._by_place: LRU[int, Callable[[], Buffer | None]] = LRU(PLACES_COUNT_MAX)
 
     def of(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Return the buffers of a call as they are now.
+        """Return copies of a call's buffers, so that later changes by the user are not sent.
 
-        If the previous call had the same content, they share its copy. So a table that is an
-        argument of 10,000 tasks is not copied 10,000 times.
+        Immutable buffers are not copied, nor are new ones while the queued copies exceed
+        `BYTES_MAX`. If the previous call had the same content, they share its copy. So a table
+        that is an argument of 10,000 tasks is not copied 10,000 times.
         """
         latest = itertools.chain((found() for found in self._latest), itertools.repeat(None))
         made = [self._of(*each) for each in zip(buffers, latest, strict=False)]
@@ -79,7 +80,10 @@ class Copies:
 
 
 def _place_of(buffer: memoryview) -> int:
-    """Return the address of a buffer, or something else that only it has."""
+    """Return a number by which a reused buffer is recognized when it is sent again.
+
+    That is its memory address, or the id of the object that owns it if NumPy is not imported.
+    """
     numpy: Any = sys.modules.get("numpy")
     if numpy is None:
         return id(buffer.obj)

@@ -107,7 +107,11 @@ def distinct_name(function: Function) -> str:
 
 
 def with_function(options: TaskOptions | None, function: Function) -> TaskOptions | None:
-    """Add the function's name to the options of tasks, if they have `max_running`."""
+    """Add the function's name to the options of tasks, if they have `max_running`.
+
+    That option limits how many tasks of one function run at once, so the controller needs the
+    name to count them together.
+    """
     if options is None or not options.running_count_max:
         return options
     return msgspec.structs.replace(options, function=distinct_name(function))
@@ -288,7 +292,11 @@ class Definitions:
     def _warn_of_slow_checks(
         self, function: object, definition: Definition, started_s: float
     ) -> None:
-        """Warn if it has taken long to find out again and again that nothing has changed."""
+        """Record a slow check of a function for changes, and warn once if such checks add up.
+
+        Each submission checks whether the globals that the function reads have changed, which
+        is slow if they are large. `started_s` is the monotonic time at which this check began.
+        """
         checks = self._slow_checks.setdefault(definition.digest, _SlowChecks())
         duration_s = time.monotonic() - started_s
         is_in_loop = started_s - checks.ended_s < duration_s
@@ -330,7 +338,11 @@ class Definitions:
         return None if kept is None else kept[0].payload
 
     def needed(self, definition: Definition) -> Sequence[Item]:
-        """Return the messages that must be sent before `definition` can be used."""
+        """Return the messages that give the controller a pickled function and its large values.
+
+        Send them before any task that calls it. What the controller already has is left out,
+        and the rest counts as sent from now on.
+        """
         if self._sent.has(definition.digest):
             self.latest = self.kept[definition.digest]
             return ()

@@ -128,7 +128,11 @@ class Initializers:
             return step.number
 
     def origins(self) -> Origins:
-        """Return the initializers in order, without the persistent values."""
+        """Return a tuple ``(function, arguments, digest)`` for each initializer, in order.
+
+        The digest is that of both as they were sent. The cache puts these into its keys,
+        because an initializer may affect results. Persistent pushes are left out.
+        """
         found = filter(None, (each.origin for each in self.entries))
         return [(f, call, sent() if callable(sent) else sent) for f, call, sent in found]
 

@@ -106,7 +106,11 @@ def with_trace(options: TaskOptions | None) -> TaskOptions | None:
 
 
 class SmallTask(msgspec.Struct, frozen=True, gc=False):
-    """A balanced task whose arguments are in one small piece, or an item in shared memory."""
+    """A queued load-balanced task that can share one message with its neighbours in the queue.
+
+    That is cheaper than a message for each. `digest` identifies the function, and `data` has
+    the pickled arguments, as a few bytes or as a piece of shared memory.
+    """
 
     submission: Submission
     digest: Digest
@@ -118,7 +122,7 @@ Unsent = Item | SmallTask
 
 
 def as_message(unsent: Unsent) -> Item:
-    """Return the message that sends this alone."""
+    """Return the message and buffers for one entry of the send queue, without merging tasks."""
     if not isinstance(unsent, SmallTask):
         return unsent
     if isinstance(unsent.data, SharedBuffer):
@@ -207,7 +211,10 @@ def _follows(data: bytes | SharedBuffer, before: bytes | SharedBuffer) -> bool:
 
 
 def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
-    """Take out all messages of some kinds. The others stay in order."""
+    """Remove the messages of the types `kinds` from the send queue, and return them.
+
+    This lets urgent ones overtake submissions that wait for room. The others stay in order.
+    """
     found: list[Item] = []
     staying: list[Unsent] = []
     for _ in range(len(waiting)):

@@ -61,7 +61,11 @@ def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]
 
 
 def groups_of(kind: int, sequences: Sequence[Any], start: int) -> Iterable[Iterator[Call]]:
-    """Return a map's calls from an index on: together, or singly if they are `Arriving`."""
+    """Return a map's calls from the index `start` on, in groups that are submitted together.
+
+    Usually all form one group. If an input is `Arriving`, its items come only as other tasks
+    finish, so each call is a group of its own, and does not wait for the later ones.
+    """
     calls = islice(calls_of(kind, sequences), start, None)
     return map(iter, zip(calls)) if Arriving in map(type, sequences) else [calls]
 
@@ -263,7 +267,11 @@ class Slicer:
 
 
 class PreparedTask(NamedTuple):
-    """A task that is ready to be numbered and sent."""
+    """A task whose function and arguments are pickled, but which has no task number yet.
+
+    `definition` is the function, and `payload` has the arguments. `call` lists the other tasks
+    whose results are among the arguments, or is None if there are none.
+    """
 
     definition: Definition
     payload: Payload
@@ -347,7 +355,10 @@ class OpenMap:
         return last, (message, frames)
 
     def close(self) -> None:
-        """Let the submissions finish, because no more tasks will be added."""
+        """Mark the map as completely submitted, so that it is done once its tasks have ended.
+
+        Until then it counts as pending, even if all tasks so far have their results.
+        """
         for submission in self.submissions if HAS_GIL else ():
             submission.pending_count -= 1
             if not submission.pending_count:
@@ -356,7 +367,11 @@ class OpenMap:
 
 
 def slices_of(tasks: Iterable[PreparedTask]) -> list[tuple[Definition, MessageContent]]:
-    """Combine pickled calls of the same function, without buffers or inputs, into slices."""
+    """Group the pickled tasks of a map into messages; return each one's function and content.
+
+    Consecutive calls of the same function are combined into a list of pickles (a *slice*). A
+    task that has out-of-band buffers, or needs another task's result, gets its own message.
+    """
     parts: list[tuple[Definition, MessageContent]] = []
     for task in tasks:
         definition, pickled, call = task

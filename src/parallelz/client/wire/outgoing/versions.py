@@ -57,7 +57,10 @@ class PackageVersions:
         self._told: set[tuple[str, str]] = set()
 
     def note_engines(self, listing: str, engine_ids: list[EngineId]) -> None:
-        """Note the packages of engines; "": they are unknown."""
+        """Record the packages of engines, and warn if one that calls use has another version.
+
+        `listing` is a text with the installed packages and their versions, or "" if unknown.
+        """
         if not listing:
             return
         with self._lock:
@@ -72,7 +75,10 @@ class PackageVersions:
                 self._compare([*self._users], [listing])
 
     def note_function(self, name: str, function: object) -> None:
-        """Note the modules that a function uses."""
+        """Record which packages a function uses, and warn if an engine has other versions.
+
+        `name` is the function's name for the warning. Engines that join later are checked, too.
+        """
         key = name, function.__code__ if type(function) is FunctionType else id(type(function))
         if self._others or key not in self._functions:
             modules = {*_modules_of(function)}
@@ -81,7 +87,11 @@ class PackageVersions:
                 self._note(name, modules)
 
     def note_arguments(self, name: str, call: Call) -> None:
-        """Note the modules of a call's arguments, whose methods the function may call."""
+        """Warn if a call's arguments come from a package that has another version on an engine.
+
+        The function may call their methods without importing that package. `name` is the
+        function's name for the warning.
+        """
         if self._others:
             _, args, kwargs = call
             values = [*args, *kwargs.values()]
@@ -131,7 +141,11 @@ class PackageVersions:
 
 
 def _modules_of(root: object) -> Iterator[str]:
-    """Yield the top-level modules that an object leads to, also through the user's own."""
+    """Yield the names of the third-party top-level modules that a function or object uses.
+
+    Imports in the user's own modules are followed. The caller compares the versions of these
+    packages with those on the engines.
+    """
     names: list[str] = []
     for each in walk(root, _code_behind):
         if issubclass(type(each), ModuleType):

@@ -31,7 +31,12 @@ _TOO_LARGE = Withheld("it is too large for the history", is_doubtful=False)
 
 
 class ViewChanges(ModuleChanges):
-    """The changes to the user's modules, as they concern one map of a view."""
+    """Finds the changes to the user's modules, such as ``config.N = 5``, for a map of a view.
+
+    A view's engines keep their state between maps. So unlike `parallelz.map`, it does not send
+    variables in which tasks count or collect. Unless `mode` asks for large changes, it also
+    skips large data, to keep maps in a tight loop fast.
+    """
 
     _unchanged: ClassVar[Baseline | None] = None  # from the latest map, if it had no changes
 
@@ -66,7 +71,10 @@ class ViewChanges(ModuleChanges):
         return False
 
     def added_to(self, definition: Definition) -> Definition:
-        """Return a definition that brings the changes; warn of those that it lacks."""
+        """Return the pickled function with the changes to the user's modules attached.
+
+        The first call warns of changes that the map reads, but that are not sent.
+        """
         is_first = not self._patch.states
         if definition.payload.nbytes < self._room_bytes:  # or no history keeps it anyway
             self._room_bytes -= definition.payload.nbytes
