@@ -11,7 +11,11 @@ SLACK = 64  # cleared alarms stay in the heap until they outnumber the others
 
 
 class Alarm(enum.Enum):
-    """What an alarm means."""
+    """The reasons for which the scheduler sets a timer on a task.
+
+    When it is due, `UNPLACED` fails a task that has found no engine in time, `DELAY` starts a
+    retry, `OVERRUN` interrupts a task at its time limit, and `KILL` kills its engine.
+    """
 
     UNPLACED = "it has waited long enough to be placed"
     DELAY = "it may be tried again"
@@ -20,7 +24,10 @@ class Alarm(enum.Enum):
 
 
 class Alarms:
-    """A heap of alarms in which clearing is free; its size is proportional to the alarms set.
+    """The timers of all tasks, such as time limits and retry delays; at most one per task.
+
+    They are kept in a heap. Clearing one does not search the heap, and outdated entries are
+    dropped before they pile up.
 
     Attributes
     ----------

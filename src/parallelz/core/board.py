@@ -58,7 +58,10 @@ class Move(msgspec.Struct, frozen=True, gc=False):
 
 
 class Board:
-    """Tasks and the transitions between their states.
+    """The scheduler's state: all unfinished tasks, and the methods that change their states.
+
+    A task goes from waiting (for dependencies) to ready, placed (on an engine) and ended. The
+    methods collect in `actions` what the controller must do as a result.
 
     Parameters
     ----------
@@ -104,7 +107,12 @@ class Board:
     def move(
         self, batch: Batch, finish: TaskState, cause: str, engine_id: EngineId | None = None
     ) -> None:
-        """Change the state of a batch. No other code does."""
+        """Change the state of a batch. No other code does.
+
+        The new state is `finish`, and `engine_id` is the engine that has the batch then. The
+        change is recorded with its `cause`, so that users can ask what has happened to a task.
+        A forbidden change raises `InvalidTransition`.
+        """
         start, number = batch.state, batch.number
         if finish not in TRANSITIONS[start]:
             raise InvalidTransition(f"{batch!r} -> {finish.value} ({cause})")
@@ -125,7 +133,11 @@ class Board:
         return [move for move in moves if move.session_id == session_id]
 
     def make_ready(self, batch: Batch, cause: str, *, first: bool = False) -> None:
-        """Queue a batch for engines, or end it if no engine can ever run it."""
+        """Queue a batch for engines, or end it if no engine can ever run it.
+
+        `cause` says why, for the task's story that users can ask for. With `first`, the batch
+        goes to the front of its queue, as a retry does.
+        """
         options = batch.options
         batch.ready_s = self.now_s
         if self.without_inputs and self._awaits_inputs(batch, cause):
@@ -185,7 +197,11 @@ class Board:
                 self.end(batch, "impossible", error=error)
 
     def check_direct_tasks(self, engine: Engine) -> None:
-        """Make the next `Dispatcher.fill` consider the direct tasks of this engine."""
+        """Make the scheduler check soon whether an engine can start tasks addressed to it.
+
+        Such *direct* tasks wait in the engine's own queue. `Dispatcher.fill`, which places
+        tasks, looks only at the queues that were marked in this way.
+        """
         self.to_check[engine.id] = engine
 
     def _why_impossible(self, batch: Batch) -> str:
@@ -267,7 +283,11 @@ class Board:
         self._limit(engine)
 
     def is_known(self, session_id: SessionId, number: int) -> bool:
-        """Whether a task of a client has arrived before, or is known to have ended."""
+        """Whether a task of a client has arrived before, or is known to have ended.
+
+        `number` is the task's number within the client's session. The check keeps a task from
+        running twice when a client repeats its submissions after a broken connection.
+        """
         ended = self.ended[session_id]
         if ended.is_new(number):
             return False

@@ -85,7 +85,7 @@ class Wait:
 
 
 class Waits:
-    """All dependencies of waiting tasks.
+    """An index from each awaited task to the dependencies that its end may satisfy.
 
     Attributes
     ----------
@@ -97,7 +97,7 @@ class Waits:
         self.by_task: dict[TaskId, list[Wait]] = {}
 
     def add(self, wait: Wait, task_id: TaskId) -> None:
-        """Start waiting for a task."""
+        """Register that the dependency `wait` must be told when the task `task_id` ends."""
         self.by_task.setdefault(task_id, []).append(wait)
 
     def settle(self, task_id: TaskId, news: News) -> list[Wait]:

@@ -20,7 +20,10 @@ from parallelz.ids import TaskId
 
 
 class Dispatcher:
-    """Places the ready tasks of a board on engines that have room."""
+    """Decides which ready task goes to which engine next, and places it there.
+
+    `board` holds the scheduler's tasks and engines.
+    """
 
     def __init__(self, board: Board) -> None:
         self._board = board
@@ -226,7 +229,11 @@ class Dispatcher:
         )
 
     def place_out_of_turn(self, task: Batch, engine: Engine) -> None:
-        """Place a ready task on an engine even if the engine has no room."""
+        """Place a ready task on an engine even if the engine has no room.
+
+        This bypasses the order of the queue. It is for callers that have chosen the engine
+        themselves, for example because that engine's running task waits for this one.
+        """
         queue = engine.direct if task.is_direct else self._roster.lane_of(task).queue
         queue.remove(task)
         self._board.place(task, engine)

@@ -66,7 +66,11 @@ class EndedTasks:
         self.aborted: deque[tuple[range, str]] = deque(maxlen=DETAIL_BLOCKS_MAX)
 
     def arrive(self, end: int) -> None:
-        """Record that a task has arrived, whose number is one less than `end`."""
+        """Record that the client has submitted a task with the number ``end - 1``.
+
+        With the highest such number, `is_new` can tell that a later submission is no
+        repetition, without a lookup.
+        """
         if end > self._arrived_end:
             self._arrived_end = end
 

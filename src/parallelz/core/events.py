@@ -37,11 +37,16 @@ from parallelz.protocol.messages import (
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """Base of events and actions. Immutable."""
+    """The immutable base class of the scheduler's inputs (events) and outputs (actions)."""
 
 
 class EngineArrived(Item, frozen=True):
-    """A new engine has connected with both of its links."""
+    """An event for the scheduler: an engine has connected, and can be given tasks.
+
+    `site` names the host's store of large values that the engine can read in place, if any.
+    `left_s` is the time until its batch job ends. `actors` are those that a returning engine
+    has.
+    """
 
     engine: EngineInfo
     site: str = ""  # see `Engine.site`
@@ -89,11 +94,18 @@ class RecoveryBegan(Item, frozen=True):
 
 
 class RecoveryLoaded(Item, frozen=True):
-    """All unfinished tasks in the history have been submitted again."""
+    """An event after a controller restart: the history's unfinished tasks are all resubmitted.
+
+    The scheduler holds tasks back at least until then.
+    """
 
 
 class RecoveryMayEnd(Item, frozen=True):
-    """All earlier clients have returned, or the time to wait for them is over."""
+    """An event after a controller restart: the scheduler need not wait for clients any longer.
+
+    All earlier clients have returned, or their time is over. The tasks that were held back are
+    released as soon as all engines are accounted for, too.
+    """
 
 
 class ClientReturns(Item, frozen=True):
@@ -178,7 +190,7 @@ class InputLost(Item, frozen=True):
 
 
 class Tick(Item, frozen=True):
-    """The deadline that the core asked for has passed."""
+    """An event that wakes the scheduler at the time that it asked for, to check its timers."""
 
 
 RecoveryEvent = (

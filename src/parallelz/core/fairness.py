@@ -89,7 +89,11 @@ class _Level:
 
 
 class FairQueue:
-    """Ready tasks, in the order in which they should be placed."""
+    """A queue of ready tasks, ordered by priority and then fairly between clients.
+
+    Among equal priorities, the client that has used the least engine time goes first. `shares`
+    has these times.
+    """
 
     __slots__ = ("_levels", "_priorities", "_shares", "count")
 
@@ -158,7 +162,7 @@ class FairQueue:
         return None if line is None else line.batches.first
 
     def _top(self) -> _Level:
-        """Return the highest level with a ready task; there must be one.
+        """Return the tasks of the highest priority that has a ready task; there must be one.
 
         This must not change the order, because decisions would then depend on who observes the
         queue.

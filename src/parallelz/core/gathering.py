@@ -26,7 +26,11 @@ AHEAD_BYTES = 8 * 1024**2  # per site; a placed task's inputs may have to wait b
 
 
 class _Meeting:
-    """The inputs that a waiting task has so far."""
+    """The large inputs that exist so far for a waiting task, and the host that collects them.
+
+    `site` is that host, once it is chosen. `unsent` has the inputs that are not queued for it
+    yet, and `nbytes` the size of the inputs by the host that computed them.
+    """
 
     def __init__(self) -> None:
         self.site: Site | None = None
@@ -89,7 +93,10 @@ class Gathering:
         meeting.site.meeting_count += 1
 
     def forget(self, task_id: TaskId, input_id: TaskId) -> None:
-        """Forget a task that has ended; called for each of its inputs."""
+        """Stop collecting the inputs of the task `task_id` on one host, because it has ended.
+
+        Call this for each of its inputs. `input_id` is the task that has computed that input.
+        """
         if (meeting := self._meetings.pop(task_id, None)) and meeting.site is not None:
             meeting.site.meeting_count -= 1
         if (value := self._locations.results.get(input_id)) is not None:

@@ -119,7 +119,7 @@ class Headroom:
         return warnings
 
     def forget(self, session_id: SessionId) -> None:
-        """Forget a client."""
+        """Forget that a departed client was warned of reserving more memory than is free."""
         self._warned.discard(session_id)
 
 

@@ -29,7 +29,10 @@ HostKey = tuple[str, str]
 
 
 class EngineMemory(NamedTuple):
-    """What an engine used when it was last measured."""
+    """The memory that an engine used when it was last measured.
+
+    `task_bytes` is the part that its task used, and `other_bytes` is the rest.
+    """
 
     task_bytes: int
     other_bytes: int
@@ -73,7 +76,7 @@ class Host:
         return max(self._core_count, len(self.engines))
 
     def add(self, engine: Engine) -> None:
-        """Add an engine."""
+        """Add an engine that runs on this host, and recompute how many cores are unreserved."""
         self.engines[engine.id] = engine
         self.warned.clear()
         self._core_count = max(self._core_count, engine.info.peer.core_count)
@@ -87,7 +90,10 @@ class Host:
         self._unreserved_core_count = spare // max(len(self.engines), 1)
 
     def is_booked_out(self, task: Batch) -> bool:
-        """Return whether the reservations alone leave no room for a task."""
+        """Return whether running tasks have reserved too many cores or bytes for `task` to fit.
+
+        This is a quick first check. Even if it returns False, the host may have no idle engine.
+        """
         needs = task.options or NO_OPTIONS
         return not task.runs_alone and (
             needs.core_count > self._unreserved_core_count
@@ -178,7 +184,7 @@ def why_too_large(task: Batch, hosts: list[Host]) -> str:
 
 
 class Hosts:
-    """All hosts, and the reservations on them.
+    """All hosts with engines, and the cores and memory that running tasks have reserved there.
 
     Attributes
     ----------

@@ -41,7 +41,12 @@ from parallelz.protocol.messages import (
 
 
 class Intake:
-    """Accepts submissions, and the answers to the lookups that they cause."""
+    """Takes newly submitted tasks into the scheduler, and finds out what they must wait for.
+
+    A task is queued at once, or waits for its dependencies. If one of these has already ended,
+    the history or a client may be asked for its outcome or value; this class handles the
+    answers.
+    """
 
     def __init__(self, board: Board) -> None:
         self._board = board
@@ -57,12 +62,20 @@ class Intake:
         self._warned.clear()
 
     def submit_task(self, event: SubmitTask, source: SessionId) -> None:
-        """Accept a balanced task."""
+        """Accept a task that the client `source` has submitted, and whose engine is still open.
+
+        The task is queued for load balancing, or waits for its dependencies. The client is
+        warned if the cluster has never had an engine.
+        """
         self._submit(source, number_of(event.task_id), event.digest, event.options)
         self._warn_without_engines(source)
 
     def submit_map(self, event: SubmitMap, source: SessionId) -> None:
-        """Accept balanced tasks with the same function."""
+        """Accept the tasks of a map that the client `source` has submitted for load balancing.
+
+        They are kept together in batches if they are all alike, and otherwise handled one by
+        one.
+        """
         first, count = event.first_number, len(event.items)
         if self.takes_whole(event, source):
             self._roster.expect(event.following_count, self._board.now_s)
@@ -95,7 +108,11 @@ class Intake:
             self._accept(batch)
 
     def submit_direct(self, event: SubmitDirect, source: SessionId) -> None:
-        """Accept one task for each of the named engines."""
+        """Accept a call that the client `source` has addressed to particular engines.
+
+        It becomes one task for each of these engines. Tasks that have arrived before are
+        ignored.
+        """
         for number, engine_id in enumerate(event.engine_ids, event.first_number):
             if self._board.is_known(source, number):
                 continue

@@ -53,7 +53,7 @@ class Locality:
         self.result_bytes: LRU[Digest, int] = LRU(FUNCTIONS_COUNT_MAX)
 
     def attracts(self, engine: Engine, sibling: Batch) -> bool:
-        """Return whether `sibling` should wait for the host of `engine`.
+        """Return whether the task `sibling` should wait for the host of `engine`.
 
         The engine has got a task whose large result will be combined with that of `sibling`, so
         computing both on one host saves a transfer.

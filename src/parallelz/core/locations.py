@@ -88,7 +88,10 @@ class Transfer:
 
 
 class Value:
-    """A large payload, whose bytes the core never sees.
+    """The record of one large argument or result: where its copies are, and who needs it.
+
+    The bytes themselves are on hosts, clients or the controller (the *sites*). `key` identifies
+    the value, and `nbytes` is its size.
 
     Attributes
     ----------
@@ -129,7 +132,10 @@ class Drop(NamedTuple):
 
 
 class Changed(NamedTuple):
-    """A value has arrived somewhere, was refused, or is lost; look at what waits for it."""
+    """A notice to the controller that a large value has arrived, was refused, or is lost.
+
+    The controller then checks the tasks and clients that wait for `value`.
+    """
 
     value: Value
     failed: tuple[Site, ...] = ()  # these sites were fetching it when it was lost

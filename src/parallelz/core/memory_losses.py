@@ -17,7 +17,11 @@ LEAK_WARNING = (
 
 
 class MemoryLosses:
-    """Tells `Throttles` about kills, and clients about leaks."""
+    """Reacts when tasks are killed for lack of memory, or engines are replaced for a leak.
+
+    After a kill, the host runs fewer tasks of that function at once (see `Throttles`), and a
+    retry of the killed task runs alone. After a leak, each affected client is warned once.
+    """
 
     def __init__(self, board: Board) -> None:
         self._board = board
@@ -25,7 +29,11 @@ class MemoryLosses:
         self._warned: set[SessionId] = set()  # about a leak
 
     def note_death(self, engine: Engine, event: EngineDied) -> str:
-        """Handle the loss of an engine that still has its tasks; return its cause for users."""
+        """Check whether an engine has died for lack of memory; return the cause for users.
+
+        Call this while it still has its tasks. After such a kill, fewer tasks of the running
+        function may share the host, and the returned cause has sizes and advice added.
+        """
         if event.cause.startswith(LEAKED):
             self._warn_of_leak(engine)
         task = engine.placed.first
@@ -37,7 +45,12 @@ class MemoryLosses:
         return f"{cause}. {explanation}{newline}{last_words}"
 
     def note_end(self, task: Batch, engine: Engine, event: TaskFinished) -> None:
-        """Handle the outcome of a placed task, whose program may have been killed."""
+        """Learn from a finished task whether its function needs too much memory.
+
+        If a program that the task started was killed for lack of memory, that counts like a
+        kill of the task. After a success, its peak memory is noted, to recommend a value for
+        `memory`.
+        """
         outputs = event.outputs
         if outputs is not None and outputs.killed_bytes:
             self._note_kill(task, engine, outputs.killed_bytes)
@@ -74,6 +87,6 @@ class MemoryLosses:
                 self._board.actions.append(Warn(client, LEAK_WARNING))
 
     def forget(self, session_id: SessionId) -> None:
-        """Forget a client."""
+        """Forget which warnings about memory a departed client has got."""
         self._warned.discard(session_id)
         self._planner.headroom.forget(session_id)

@@ -11,7 +11,10 @@ from parallelz.protocol.safe_strings import printable
 
 
 class Needs(NamedTuple):
-    """What a task requires of an engine."""
+    """What a task requires of an engine, such as labels, resources or a particular host.
+
+    It is the key of the queues: ready tasks with equal needs wait in the same one.
+    """
 
     engine_ids: tuple[EngineId, ...] | None = None
     labels: tuple[str, ...] = ()
@@ -41,7 +44,10 @@ class Needs(NamedTuple):
 
     @property
     def of_engines(self) -> Needs:
-        """The needs without the amounts that a task reserves."""
+        """These needs without the task's cores, memory and `max_running` group.
+
+        Tasks for which this is equal compete for the same engines.
+        """
         return self._replace(core_count=0, memory_bits=0, group="")
 
     def __str__(self) -> str:
@@ -78,7 +84,10 @@ ANY = Needs()
 
 
 def needs_of(batch: Batch) -> Needs:
-    """Return what balanced tasks require of an engine."""
+    """Return which engines may run a batch: by id, labels, resources, refusals and host.
+
+    The cores and memory that its tasks reserve are not included.
+    """
     options = batch.options
     labels = () if options is None else tuple(sorted(options.labels))
     resources = () if options is None else tuple(sorted(options.resources.items()))

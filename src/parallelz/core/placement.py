@@ -22,7 +22,7 @@ TRIES_MAX = 8
 
 
 class Candidate(Protocol):
-    """What a scheme may know about an engine."""
+    """The attributes of an engine by which a load-balancing scheme may choose it for a task."""
 
     id: EngineId
     rank: int  # how much room it has
@@ -109,7 +109,10 @@ _Entry = tuple[int, EngineId, Candidate]  # begins with `Candidate.placed_number
 
 
 class _Listing(Room):
-    """Lists the engines with room, the least recently used first."""
+    """The base of the load-balancing schemes that pick an engine by its position in a list.
+
+    The list has the engines that can take another task, the least recently used first.
+    """
 
     def __init__(self, draw: Draw) -> None:
         super().__init__(draw)

@@ -150,7 +150,11 @@ class Recovery:
         )
 
     def handle(self, event: RecoveryEvent, source: SessionId) -> None:  # noqa: C901 - one arm for each event
-        """Handle news of the history, or of a peer that returns."""
+        """Handle an event of the recovery after a controller restart; `source` is its sender.
+
+        The events say which tasks the history has, which ones a returning engine has started,
+        and which results a returning client still awaits. This keeps tasks from running twice.
+        """
         match event:
             case RecoveryBegan():
                 self._is_loading = self._waits_for_clients = self.is_needed = True
@@ -307,9 +311,10 @@ class Recovery:
         return self._end_if_in_doubt(task) if error is None else self._lose_started(task, error)
 
     def _release(self) -> None:
-        """Release all held tasks, those of each client in the order of their numbers.
+        """Let the tasks continue that were held back after a restart of the controller.
 
-        Tasks that their client had to send again have arrived later than others.
+        Old tasks that must not run again are ended instead. Each client's tasks are released in
+        the order of their numbers, because those that it had to send again have arrived late.
         """
         held, self._held = self._held, []
         in_order = {

@@ -46,7 +46,11 @@ EMPTY_LANES_MAX = 8  # kept for the next task with the same needs
 
 
 class Engine:
-    """What the core knows about an engine."""
+    """The scheduler's record of one engine: its queued tasks, its load, and its availability.
+
+    `info` describes the engine. `shares` has the engine time that each client has used, and
+    `site` names the host's store of large values that the engine can read in place, or is "".
+    """
 
     def __init__(self, info: EngineInfo, shares: Shares, site: str) -> None:
         self.id = info.engine_id
@@ -147,7 +151,7 @@ class Lane:
         self.move(engine, -1, engine.rank)
 
     def discard(self, engine: Engine) -> None:
-        """Remove an engine."""
+        """Remove an engine from those that get tasks from this queue."""
         del self.engines[engine.id]
         engine.lanes.remove(self)
         self.move(engine, engine.rank, -1)
@@ -473,7 +477,11 @@ class Roster:
         return lane
 
     def _drop_empty_lanes(self) -> None:
-        """Drop lanes without tasks, except for the newest few."""
+        """Delete the empty queues of ready tasks, except for the newest few.
+
+        Each set of needs has its own queue, so unused ones would pile up and slow down
+        scheduling.
+        """
         empty = [lane for lane in self.lanes.values() if not lane.queue.count]
         for lane in empty[:-EMPTY_LANES_MAX]:
             if lane is not self.open:
@@ -481,7 +489,7 @@ class Roster:
         self._lanes_max = 2 * len(self.lanes) + EMPTY_LANES_MAX
 
     def drop(self, lane: Lane) -> None:
-        """Remove a lane whose tasks have been moved elsewhere."""
+        """Delete a queue of ready tasks (a *lane*) that is empty, and detach its engines."""
         del self.lanes[lane.needs]
         self.awake.pop(lane, None)
         self.planned.pop(lane, None)
@@ -501,7 +509,11 @@ class Roster:
         return None if chosen is None else self.engines[chosen.id]
 
     def expect(self, count: int, now_s: float) -> None:
-        """Record that `count` more tasks of a map are about to arrive."""
+        """Record that `count` more tasks of a map are about to arrive.
+
+        For a short while, they count as waiting when work is divided among the engines, so that
+        the first part of a large map is not sent out in tiny portions.
+        """
         self._following = (count, now_s + PERIOD_MIN_S)
 
     def _following_count(self, now_s: float) -> int:
@@ -588,7 +600,11 @@ class Roster:
         return batch.is_direct or batch.priority > priority or is_equal
 
     def pause_s(self) -> float:
-        """Return for how long no engine will need new tasks, although it may report."""
+        """Return for how many seconds the controller may leave the reports of engines unread.
+
+        Reading several at once is cheaper. The result is 0 unless all engines have plenty of
+        work.
+        """
         if self.idle_count:
             return 0.0
         return credit.pause_s(self.load_count * self._stocked_task_s, len(self.engines))

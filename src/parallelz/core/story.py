@@ -289,7 +289,7 @@ def _why_planned(scheduler: Scheduler, task: Batch, lane: Lane, now_s: float) ->
 
 
 def why_some_wait(scheduler: Scheduler, now_s: float) -> str:
-    """Explain why tasks are not ready, using the first one as an example.
+    """Return a phrase for the cluster's overview that says what some waiting task waits for.
 
     The cost does not depend on the number of tasks.
     """
