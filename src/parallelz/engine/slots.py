@@ -97,7 +97,10 @@ class Slots:
             self._apply(unlock, each)
 
     def core_sharer_count(self, most: int) -> int:
-        """Count the engines that use the same cores as this process, up to `most`."""
+        """Count the engines that use the same cores as this process, up to `most`.
+
+        An engine divides the cores by this count, to limit the threads of its libraries.
+        """
         ranges = itertools.islice(self._core_bytes(), most)
         return sum(each in self._taken or not self._apply(is_free, each) for each in ranges)
 

@@ -99,7 +99,10 @@ Finished = tuple[TaskFinished, Sequence[Buffer]]
 
 
 class Phase(enum.IntEnum):
-    """The stages in the life of an engine."""
+    """The stages in the life of an engine, which it records in memory for its supervisor.
+
+    After the engine's exit, the last stage helps to explain it, and to decide on a replacement.
+    """
 
     STARTING = 0
     WORKING = 1
@@ -158,7 +161,10 @@ def slot_of(number: int) -> int:
 
 
 class CrashLog:
-    """Ids and results in shared memory, written by an engine and read by its supervisor.
+    """Saves which tasks an engine has started, and their results, so that they survive it.
+
+    The engine writes this log in shared memory. If it dies, its supervisor reads the log,
+    delivers the results that the controller lacks, and reports which task was running.
 
     Parameters
     ----------
@@ -227,28 +233,42 @@ class CrashLog:
 
     @property
     def held_bytes(self) -> int:
-        """The engine's private memory before its current task."""
+        """The engine's private memory before its current task.
+
+        The supervisor subtracts this from the engine's size, to tell how much the task uses.
+        """
         return self.counters[_HELD]
 
     @property
     def left_bytes(self) -> int:
-        """The part of `held_bytes` that earlier tasks have added."""
+        """How much memory earlier tasks have left in the engine, as through a leak.
+
+        If memory runs out and this is a notable part of it, the error says so.
+        """
         return self.counters[_LEFT]
 
     @property
     def frames_bytes(self) -> int:
-        """The part of `held_bytes` that the engine keeps only for the debugger."""
+        """How much memory the engine holds only so that failed tasks can be debugged.
+
+        The supervisor does not count this against the engine's memory limit.
+        """
         return self.counters[_FRAMES]
 
     # -- the engine writes -----------------------------------------------------------------
 
     def note_memory(self, held_bytes: int, left_bytes: int, frames_bytes: int) -> None:
-        """Record what the engine holds between two tasks."""
+        """Record the engine's memory use between two tasks, for its supervisor to read.
+
+        `held_bytes` is all its private memory. Of that, earlier tasks have left `left_bytes`,
+        and `frames_bytes` are kept for debugging failed tasks. With these, the supervisor can
+        tell how much of the memory is due to the next task.
+        """
         self.counters[_HELD], self.counters[_LEFT] = held_bytes, left_bytes
         self.counters[_FRAMES] = frames_bytes
 
     def enter(self, phase: Phase) -> None:
-        """Record the stage of the engine."""
+        """Record the engine's stage, such as starting or leaving, to explain its later exit."""
         self.counters[_PHASE] = phase
 
     def add(self, session_id: SessionId, number: int) -> int:
@@ -369,7 +389,10 @@ class CrashLog:
         ]
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
-        """Add a pickle to the series; return the position after it, or 0 without room."""
+        """Write a pickled result after the last entry of the log, so that it survives a crash.
+
+        Return the position after it, or 0 if the reserved part of the log has no room for it.
+        """
         parts = (data,) if isinstance(data, bytes) else data
         if self._position + sum(map(len, parts)) > self._end:
             return 0
@@ -419,7 +442,11 @@ class CrashLog:
             self._is_in_series, self._position = False, self._memory.tell()
 
     def finish(self, number: int, finished: TaskFinished, buffers: Sequence[Buffer]) -> None:
-        """Record the result of a task. Tasks may finish in another order than they start."""
+        """Save a task's result, so that the supervisor can deliver it if the engine dies.
+
+        `number` is the position that `add` has returned for the task. Tasks may finish in
+        another order than they start. A result that does not fit is not saved.
+        """
         self._end_series()
         message = encode(finished)
         if not buffers and len(message) <= CHUNK_BYTES:
@@ -466,7 +493,10 @@ class CrashLog:
         self._mapped_end = self._end if chunks.stop <= MAPPED_COUNT else 0
 
     def settle(self, count: int) -> None:
-        """Record that the controller has the results of the first `count` tasks."""
+        """Record that the controller has the results of the first `count` tasks.
+
+        The log can then reuse their space, and they are not delivered again after a crash.
+        """
         self.counters[_SETTLED] = count
         if count == self.count and self._used_count > KEPT_COUNT:
             self._begin_to_write()
@@ -519,7 +549,12 @@ class CrashLog:
         place: int,
         take_shared: Callable[[SharedRef], Buffer],
     ) -> Finished | None:
-        """Return a result; if it is damaged, return None or raise one of several errors."""
+        """Read one task's saved result from the log, as its message and its buffers.
+
+        `number` is the task's position among the started ones, and `place` is the offset of its
+        entry. `take_shared` resolves a reference to shared memory. If a crash has damaged the
+        entry, return None or raise one of `_DAMAGE_ERRORS`.
+        """
         head = read_at(self.fd, _HEAD.size, place)
         found, message_size, shared_size, frames_count = _HEAD.unpack(head)
         if -number <= found < 0:

@@ -29,7 +29,10 @@ CLIENTS_COUNT_MAX = 1000
 
 
 class Debugging:
-    """The debuggers of this engine. There is one object per process."""
+    """Lets the user at a client debug this engine's tasks, at breakpoints or after a failure.
+
+    There is one object per process.
+    """
 
     def __init__(self) -> None:
         self.kept = KeptErrors(0, {})

@@ -40,7 +40,11 @@ _LOCKS = (type(threading.Lock()), type(threading.RLock()))
 
 
 class Kept(NamedTuple):
-    """An error with its frames."""
+    """A failed task's exception, which the engine keeps with its frames for debugging.
+
+    `nbytes` is the estimated memory that the frames hold, and `until_s` is the monotonic time
+    at which the exception is dropped.
+    """
 
     error: BaseException
     nbytes: int

@@ -20,7 +20,10 @@ PERIOD_S = 0.01
 
 
 class DrawWatch:
-    """Checks after tasks whether they have drawn from a global generator without seeding it.
+    """Warns if tasks draw from a global random generator that only the program has seeded.
+
+    That seed does not reach the tasks, so their numbers differ in each run, although the script
+    looks repeatable.
 
     Parameters
     ----------

@@ -62,6 +62,8 @@ _OUTPUT = re.compile(rf"(>>?| -o | --?out[\w-]*[ =]) *({_WORDS.pattern})")
 class Files:
     """A record of the files that one cached task has read and written.
 
+    The cached result is valid only as long as these files do not change.
+
     A *use* is a pair of a role and a name, such as ``(CONTENT, "data.csv")`` for reading a
     file, or ``(LISTING, "runs")`` for listing a folder.
 

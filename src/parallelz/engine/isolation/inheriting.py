@@ -24,7 +24,14 @@ from parallelz.system.unsharing.resources import ProgramResources
 
 
 class Program(NamedTuple):
-    """The program of which this process is a fork."""
+    """What a forked worker knows about the user's program from which it was forked.
+
+    `descriptors` are the program's open files, which stay open in the worker. `names` are the
+    globals of its script, in which tasks run. `has_own_streams` says that its stdout and stderr
+    work here, and `is_captured` that all output goes through the client instead. `resources`
+    keeps the worker from sharing the program's files and connections; with None, it shares
+    them.
+    """
 
     names: dict[str, object]  # the globals of its script
     descriptors: set[int]

@@ -74,7 +74,11 @@ _NO_OWN_FOLDER = (
 
 @dataclasses.dataclass
 class _Memory:
-    """The files and code whose data tasks have left in a memoized function or a variable."""
+    """Records which files went into data that an engine keeps from one task to the next.
+
+    Such data is in a memoized function, or in a variable that tasks fill. A later task that
+    uses it opens no file, but its cached result still depends on these files, and on this code.
+    """
 
     mark: tuple[int, int]  # how full it was when they had last run
     files: dict[Use, State] = dataclasses.field(default_factory=dict)
@@ -88,6 +92,8 @@ _loaded_by: LRU[bytes, set[Loaded]] = LRU(FUNCTIONS_MAX)
 
 class Observer:
     """Records which files the consecutive tasks of one cached function use.
+
+    The client needs that to tell later whether a cached result is still valid.
 
     Call `leave` before any other code runs on the engine.
     """

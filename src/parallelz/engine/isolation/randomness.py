@@ -54,12 +54,20 @@ def prevent_seeding_on_import() -> None:
 
 
 class _Finder(MetaPathFinder):
-    """Finds modules through later finders, and protects the generators during the import."""
+    """An import hook that keeps the user's modules from seeding the global random generators.
+
+    It restores the generators' states after such a module has run. Otherwise a
+    ``np.random.seed(0)`` in the module would make all engines draw the same numbers.
+    """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a module, or None."""
+        """Find a module through the later finders; return its spec, or None.
+
+        If it is one of the user's, wrap its loader, so that the global random generators are
+        restored after its import.
+        """
         behind = sys.meta_path[sys.meta_path.index(self) + 1 :]
         specs = (finder.find_spec(fullname, path, target) for finder in behind)
         spec = next(filter(None, specs), None)
@@ -71,7 +79,11 @@ class _Finder(MetaPathFinder):
 
 
 def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> None:
-    """Run a module, then restore the states of the generators."""
+    """Import a module by calling `execute`, and undo its seeding of the random generators.
+
+    This concerns the global ones of `random`, numpy and torch. Otherwise a module that seeds
+    them would make all engines draw the same numbers.
+    """
     modules = sys.modules
     python_state = modules["random"].getstate() if "random" in modules else None
     numpy_random: Any = modules.get("numpy.random")

@@ -68,7 +68,11 @@ def prepare(function: object) -> list[Any]:
 
 @contextlib.contextmanager
 def restored(sequences: list[Any]) -> Iterator[None]:
-    """Undo what a block does to lists and arrays."""
+    """Put the contents of these lists and arrays back after the block.
+
+    Otherwise a seeded call that shuffles one in place would change the input of the next call,
+    and results would depend on which worker has run which items.
+    """
     before = [each.copy() for each in sequences]
     try:
         yield

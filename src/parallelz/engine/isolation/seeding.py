@@ -174,7 +174,11 @@ def loaded_torch() -> Library:
 
 
 class _Stream:
-    """The random numbers of one call."""
+    """The source of the random numbers of one seeded call: item `index` of a map with `seed`.
+
+    `bits` is a hash of both, from which the global generators are seeded. `generator` is the
+    one that `rng` returns, and `map_count` counts the maps that the call has started.
+    """
 
     __slots__ = ("bits", "generator", "index", "map_count", "seed")
 

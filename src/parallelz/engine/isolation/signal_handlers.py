@@ -19,7 +19,9 @@ logger = logging.getLogger(__name__)
 
 
 class SignalHandlers:
-    """Guards the handlers that tasks install.
+    """Keeps the signal handlers that tasks have left behind from crashing the engine.
+
+    If such a handler raises an exception while no task is running, the error is only logged.
 
     Parameters
     ----------
@@ -35,7 +37,11 @@ class SignalHandlers:
         self._seen: tuple[object, ...] = ()
 
     def guard(self) -> None:
-        """Wrap the handlers that the last tasks have installed. Only for the main thread."""
+        """Wrap the signal handlers that tasks have installed, so they cannot end the engine.
+
+        Between tasks, an exception from such a handler is then only logged. Call this in the
+        main thread.
+        """
         handlers = tuple(map(getsignal, NUMBERS))
         if handlers == self._seen:
             return

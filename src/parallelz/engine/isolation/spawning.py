@@ -25,7 +25,11 @@ _received: list[tuple[Modules, bytes, list[bytes]]] = []
 
 
 class MainName(str):
-    """The name of the engine's main module; when pickled, it carries the module's content."""
+    """The name of the engine's main module; when pickled, it carries the module's content.
+
+    `multiprocessing` sends this name to each process that a task spawns. That process thus gets
+    the user's functions and classes, although the engine has no script that it could import.
+    """
 
     __slots__ = ("_names",)
     _names: dict[str, object]
@@ -72,7 +76,10 @@ def _can_go(value: object) -> bool:
 
 
 def receive(modules: Modules, data: bytes, buffers: list[bytes]) -> str:
-    """Store the content of a `MainName` while a spawned process unpickles it.
+    """Keep the user's modules, functions and classes that a task has sent to this process.
+
+    This is called while a process that the task has spawned unpickles its start-up data. `data`
+    and `buffers` are the pickle of the functions and classes.
 
     Return the name of the module that the process then runs, which calls `fill`.
     """

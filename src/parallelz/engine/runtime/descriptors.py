@@ -103,7 +103,10 @@ class CapturedDescriptor(OutputFile):
         os.dup2(self.log.fileno(), self._number)
 
     def separate(self) -> None:
-        """Mark the end of a task's text."""
+        """Append a zero byte to the captured output, to mark where a task's text ends.
+
+        If the engine crashes, its supervisor can then quote the last task's text alone.
+        """
         if self._tail and self._tail[-1]:
             self._append_as_read(b"\0")
 

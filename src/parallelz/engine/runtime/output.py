@@ -46,7 +46,11 @@ _returned: list[object] = []
 
 
 class TruncatedText:
-    """At most `STREAM_LENGTH_MAX` characters of a stream: its head and its tail."""
+    """Collects a task's printed text, and drops its middle if it gets too long.
+
+    It keeps `STREAM_LENGTH_MAX` characters in all, from the beginning and from the end, so that
+    a task that prints without end cannot fill the memory.
+    """
 
     def __init__(self) -> None:
         self._kept = io.StringIO()
@@ -346,7 +350,11 @@ class TaskOutput:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Put the output of the running task aside during a block."""
+        """Save the output of a waiting task while the block runs other tasks on its engine.
+
+        The block starts with empty output, so that the tasks' texts do not mix. Afterwards the
+        saved output is restored.
+        """
         parts: list[TaskOutput | TaskStream] = [self, self.stdout, self.stderr]
         with self._lock:
             self.read_descriptors()
@@ -361,7 +369,11 @@ class TaskOutput:
                     vars(part).update(state)
 
     def install(self) -> None:
-        """Replace `sys.stdout` and `sys.stderr`, unless they are those of the program."""
+        """Replace `sys.stdout` and `sys.stderr`, unless they are those of the program.
+
+        What tasks print is then captured, and so are warnings of parallelz and log records. A
+        fork of the program keeps the program's logging, and its streams if they work there.
+        """
         log_relay.sinks[:] = [] if inheriting.program else [self.add_record]
         warners[:] = [lambda text: self.add_facts(warning=text)]
         program = inheriting.program
@@ -426,13 +438,20 @@ class TaskOutput:
                 self._note_news()
 
     def add_facts(self, **facts: object) -> None:
-        """Set fields of the running task's `Outputs`, as in ``add_facts(warning=text)``."""
+        """Set fields of the running task's `Outputs`, as in ``add_facts(warning=text)``.
+
+        These reach the client with the task's result, as its peak memory or a warning does.
+        """
         self._facts.update(facts)
         self.is_touched = True
 
     @contextlib.contextmanager
     def diverted(self, shown: CellOutput) -> Iterator[None]:
-        """Send the block's output to `shown`, except that of tasks that run in the block."""
+        """Send the block's output to `shown`, except that of tasks that run in the block.
+
+        A cell of a notebook that is attached to the engine runs in such a block, so that its
+        output appears in that notebook.
+        """
         before = self.stdout.write_idle, self.stderr.write_idle, self._diverted
         self.stdout.write_idle = partial(shown.write, "stdout")
         self.stderr.write_idle = partial(shown.write, "stderr")
@@ -539,7 +558,11 @@ class TaskOutput:
             self._note_news()
 
     def take_live(self) -> LiveOutput | None:
-        """Return the output since the last call, or None if there is none."""
+        """Return the output since the last call, or None if there is none.
+
+        The engine sends it to the client, which can then show it while the task is still
+        running.
+        """
         with self._lock:
             task = self._task  # it may end meanwhile
             if task is None or not self._has_news:
@@ -673,7 +696,11 @@ def _is_pickled_by_engine(frame: FrameType | None) -> bool:
 
 
 def close_returned() -> None:
-    """Close the figures in the result of the task that has just finished."""
+    """Close the figures in the result of the task that has just finished.
+
+    The client gets these matplotlib figures as values. If they stayed open, they would also be
+    displayed as the task's output, and so appear twice.
+    """
     pyplot = sys.modules.get("matplotlib.pyplot")
     while _returned:
         figure = _returned.pop()

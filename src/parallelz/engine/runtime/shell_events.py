@@ -18,7 +18,10 @@ _ONLY_FOR_FIGURES = ("matplotlib.", "matplotlib_inline.", "IPython.core.displayp
 
 
 class TaskEvents:
-    """Keeps `EngineShell.end_task` among the calls after each task while it is needed.
+    """Triggers IPython's ``post_execute`` after tasks, which displays their open figures.
+
+    The event is slow, so this adds it to the calls after each task only while it is needed:
+    after a task has created a figure, registered a callback or shown a traceback.
 
     Parameters
     ----------

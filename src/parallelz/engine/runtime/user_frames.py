@@ -23,7 +23,11 @@ def is_ours(frame: FrameType) -> bool:
 
 
 def is_below_task(frame: FrameType | None) -> bool:
-    """Return whether a frame is the engine's own code around a task, not code inside it."""
+    """Return whether a frame is the engine's own code around a task, not code inside it.
+
+    That is so if only frames of parallelz and IPython lie between it and the code that runs
+    tasks. The debugger uses this to notice that the task has returned.
+    """
     while frame is not None and is_ours(frame):
         if frame.f_code.co_filename == RUNNER_FILE:
             return True

@@ -98,7 +98,10 @@ def drain_delay_s(drain_after_s: float | None, drain_s: float) -> float | None:
 
 
 def note_out_of_time(log_dir: Path | None) -> None:
-    """Tell the launcher that this job needs a successor, although its exit code may be 0."""
+    """Leave a file in `log_dir` which says that this batch job has run out of time.
+
+    The launcher then knows that the job needs a successor, although its exit code may be 0.
+    """
     if log_dir is not None:
         with contextlib.suppress(OSError):
             (log_dir / OUT_OF_TIME_FILE).touch()

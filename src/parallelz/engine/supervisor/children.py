@@ -93,6 +93,8 @@ class Plan(NamedTuple):
     def slots(self, *, only_looks: bool = False) -> Slots:
         """Open the lock file through which engines on this host reserve numbers and GPUs.
 
+        No two engines of the cluster then get the same number, even from different supervisors.
+
         With `only_looks`, the result can tell what is free, but reserves nothing.
         """
         runtime_dir = endpoint_for(self.info).runtime_dir
@@ -100,7 +102,7 @@ class Plan(NamedTuple):
 
 
 class Child(msgspec.Struct, eq=False):
-    """One engine process, until the supervisor has handled its end.
+    """The supervisor's record of one engine process, with the means to signal and end it.
 
     Attributes
     ----------

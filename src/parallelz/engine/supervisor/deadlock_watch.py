@@ -30,7 +30,7 @@ STUCK_REASONS = (REASON, _REASON_WITH_HANDLER)
 
 
 class Watched(Protocol):
-    """A worker, as its parent knows it."""
+    """What the check for deadlocks needs of a worker: its pid, and a way to kill it."""
 
     pid: int
 

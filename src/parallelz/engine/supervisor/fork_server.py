@@ -64,7 +64,11 @@ _FILES_COUNT_MAX = 4  # of a request
 
 
 class _Progress(msgspec.Struct):
-    """How far the server has come with its imports."""
+    """The fork server's message to its supervisor about the modules that it preloads.
+
+    It names the module that is being imported, or reports an error, or says that the server is
+    ready to fork engines.
+    """
 
     module: str = ""  # that it is importing, or has failed to import
     error: str = ""
@@ -85,7 +89,9 @@ class _Request(msgspec.Struct):
 
 
 class ForkServer:
-    """The fork server, as its supervisor sees it.
+    """Starts a process that imports modules once, and asks it to fork each new engine.
+
+    Engines then need not import those modules themselves. This object is in the supervisor.
 
     Parameters
     ----------
@@ -217,7 +223,11 @@ class ForkServer:
 
 
 class _Server:
-    """The fork server, in its own process."""
+    """The process that imports modules once, and forks an engine for each request.
+
+    The requests come from the supervisor through `channel`. Each engine inherits the modules,
+    and so starts quickly. `alive_fd` is a pipe that breaks when the supervisor ends.
+    """
 
     def __init__(self, plan: Plan, channel: socket.socket, alive_fd: int) -> None:
         self._plan, self._channel, self._alive_fd = plan, channel, alive_fd
@@ -290,7 +300,10 @@ class _Server:
         self._channel.send(msgspec.msgpack.encode(progress))
 
     def _fork_orphan(self, request: _Request, files: list[int]) -> bool:
-        """Fork an engine whose parent exits at once; return whether that has worked."""
+        """Fork an engine whose parent exits at once; return whether that has worked.
+
+        The supervisor then adopts the engine, and so can wait for it like any other child.
+        """
         if parent_pid := forks.fork():
             for file in files:
                 os.close(file)
@@ -322,6 +335,10 @@ class _Server:
 
 
 def _import_checked(name: str) -> None:
-    """Import a module of `preload`; raise NotShareable if it creates a random generator."""
+    """Import a module of `preload`; raise NotShareable if it creates a random generator.
+
+    Otherwise all engines that are forked from this process would inherit the generator's state,
+    and draw the same numbers. Libraries are not checked.
+    """
     with contextlib.nullcontext() if is_library(name) else importing.without_new_generators():
         import_named(name)

@@ -19,7 +19,11 @@ DYING_S = 30.0  # a process takes seconds to give back hundreds of gigabytes
 
 
 class MemoryWatch:
-    """Watches the memory of engines, which may have a `limit`."""
+    """Measures a supervisor's engines, and kills those that use more than `limit` bytes.
+
+    None means no limit. It also tells whether the system has killed an engine for lack of
+    memory.
+    """
 
     def __init__(self, limit: int | None) -> None:
         self._limit = limit

@@ -327,7 +327,11 @@ class Supervisor:
         return Supervises(list(self._children), len(self._successors), starting)
 
     def _answer_with_dumps(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
-        """Send the stacks that have arrived; return when to poll again."""
+        """Send the controller the stack traces that engines have written at its request.
+
+        Return the monotonic time at which to look for further ones; infinity if none is
+        awaited.
+        """
         for child in self._children.values():
             if child.dump is not None and (stacks := child.dump.look(now_s)) is not None:
                 for key in child.dump.request_keys:

@@ -140,7 +140,12 @@ class TaskMonitor:
             self.note_sigterm()
 
     def note_sigterm(self) -> None:
-        """Record that the engine or a program has got SIGTERM; called from any thread."""
+        """Record that the engine or a program has got SIGTERM; called from any thread.
+
+        A batch system signals all processes of a job at its end, so the running task may
+        mistake the exit of its subprocess for a result. `after_sigterm` is then called when the
+        task ends.
+        """
         if self._has_programs and self._running() is not None:
             self._has_seen_sigterm = True
             self.attend()
@@ -171,7 +176,11 @@ class TaskMonitor:
             self.on_work()
 
     def attend(self) -> None:
-        """Make sure that the running task is fully checked at its end; for any thread."""
+        """Make sure that the running task is fully checked at its end; for any thread.
+
+        The check collects its low-level output, its peak memory and a change of directory. It
+        is otherwise skipped for very short items of a map, to save time.
+        """
         self._may_glance = False
         if self._end not in self._after_task:
             self._after_task.append(self._end)
@@ -210,7 +219,11 @@ class TaskMonitor:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Put the running task aside while other tasks run in the block."""
+        """Save what is known about a waiting task while the block runs other tasks.
+
+        Its start time, peak memory and any order to stop it are restored afterwards, so that
+        they are not mixed up with those of the other tasks.
+        """
         state = self._began_s, self._earlier_pid, self._peak_bytes, self._stopped
         self._peak_bytes, self._stopped = 0, None
         kill_s = self._kill_s

@@ -151,7 +151,11 @@ class QueuedBatch(msgspec.Struct, gc=False):
 
 
 class Started(msgspec.Struct, gc=False):
-    """Tasks of a client that were started one after another."""
+    """A record of consecutive tasks of one client that this engine has started.
+
+    `start` and `end` are how many tasks the engine had started before and after them. `numbers`
+    are their numbers in the client's session, and `run` is the number of the attempt.
+    """
 
     start: int  # how many tasks the engine had started before
     end: int  # and afterwards
@@ -162,6 +166,8 @@ class Started(msgspec.Struct, gc=False):
 
 class LatestStarts:
     """Remembers, for recent tasks, which attempt at each this engine has started last.
+
+    When the controller revokes a task, this tells whether it is too late for that.
 
     Starts are frequent and queries are rare. So a start only records its batch, and a query
     indexes the batches.
@@ -215,7 +221,11 @@ class LatestStarts:
 
 
 class WorkQueue:
-    """Tasks in the order in which they run."""
+    """An engine's queue of waiting tasks, from which the controller may still revoke them.
+
+    A task is either started or revoked, never both. The queue also remembers the started tasks
+    until the controller has acknowledged their results.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

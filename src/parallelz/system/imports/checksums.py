@@ -122,7 +122,7 @@ class _Reader(pickle.Pickler):
         self._is_unread: dict[int, bool] = {}  # by the id of a class
 
     def read(self, target: object) -> None:
-        """Add an object to the checksum."""
+        """Pickle an object into the checksum, so that the sum depends on its content."""
         self.dump(target)
 
     def reducer_override(self, obj: Any) -> Any:  # noqa: ANN401 - a reduce value

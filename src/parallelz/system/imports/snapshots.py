@@ -523,7 +523,10 @@ def altered_ids(
 def changes_in(
     compared: Collection[Snapshot], altered: Collection[int] = (), *, is_quick: bool = False
 ) -> list[Change]:
-    """Return all differences between these snapshots and the present modules.
+    """Return what has changed in the user's modules since their imports.
+
+    An example is ``config.N = 5``. `compared` has the records of the modules from the end of
+    their imports.
 
     Changes inside arrays and the like are found only if `altered` is the result of
     `altered_ids`. `is_quick` may skip the defaults and attributes of functions.

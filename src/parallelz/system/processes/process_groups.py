@@ -40,7 +40,11 @@ def own_group() -> int:
 
 
 def signal_group(leader: int, number: int) -> None:
-    """Send a signal to a group whose leader ends or has ended; Windows needs none."""
+    """Signal the process group of `leader`, to end the programs that it leaves behind.
+
+    It is no error if the group is gone. On Windows this does nothing, because these programs
+    end with their leader.
+    """
     if sys.platform != "win32":
         # Already gone, or (macOS) only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):

@@ -104,7 +104,11 @@ class SharedWriter:
             text.buffer.flush = self._flush
 
     def _drop_buffers(self) -> None:
-        """Forget the data and the lock of a thread that was writing during the fork."""
+        """Empty the inherited file's buffers and renew its lock, without writing anything.
+
+        Another thread of the program may have been writing during the fork. Each worker would
+        write that thread's data again, or wait forever for its lock.
+        """
         self._raw.write = len
         for layer in reversed(self._layers[:-1]):
             if type(layer) is io.TextIOWrapper:
