@@ -254,9 +254,10 @@ class PlaceBatch(BatchAction, frozen=True):
 
 
 class EndBatch(BatchAction, frozen=True):
-    """Answer the client and forget the tasks.
+    """An action for the controller: tell the client that tasks have ended, and forget them.
 
-    `by_result`: the answers are the results that have just arrived; otherwise they are `error`.
+    If `by_result` is true, the client gets the results that have just arrived from the engine.
+    Otherwise it gets `error`, if there is one. `run_count` is the number of attempts.
     """
 
     status: Status

@@ -80,7 +80,7 @@ class _Line:
 
 @dataclass(slots=True)
 class _Level:
-    """All ready tasks with one priority."""
+    """The ready tasks with one priority, in a queue per client, so that clients take turns."""
 
     lines: dict[SessionId, _Line] = field(default_factory=dict)
     # A heap: the clock of each line, which may have gone on since, or nothing may be ready.

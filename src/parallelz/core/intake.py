@@ -58,14 +58,17 @@ class Intake:
         self._warned: set[tuple[SessionId, str]] = set()  # membership only
 
     def engine_joined(self) -> None:
-        """Allow warnings about missing engines to be repeated."""
+        """Note that an engine has joined, so that warnings of missing engines may recur.
+
+        Otherwise each client gets each such warning only once.
+        """
         self._warned.clear()
 
     def submit_task(self, event: SubmitTask, source: SessionId) -> None:
-        """Accept a task that the client `source` has submitted, and whose engine is still open.
+        """Accept a task that the client `source` has submitted for load balancing.
 
-        The task is queued for load balancing, or waits for its dependencies. The client is
-        warned if the cluster has never had an engine.
+        The task is queued, or waits for its dependencies. The client is warned if the cluster
+        has never had an engine.
         """
         self._submit(source, number_of(event.task_id), event.digest, event.options)
         self._warn_without_engines(source)

@@ -145,7 +145,7 @@ class Lane:
     spared: frozenset[EngineId] = frozenset()  # and so are these, which have actors
 
     def add(self, engine: Engine) -> None:
-        """Add an engine that meets the needs."""
+        """Add an engine that may run the tasks of this queue, so that it can be chosen."""
         self.engines[engine.id] = engine
         engine.lanes.append(self)
         self.move(engine, -1, engine.rank)
