@@ -256,7 +256,11 @@ class Controller:
             self._stop_reason = "a client shut it down"
 
     def _due_s(self) -> float:
-        """Return when something is due even if nothing arrives."""
+        """Return the time until which the loop may wait for messages before it has work to do.
+
+        That is the earliest of its timers and delayed acknowledgements, or now if messages are
+        waiting to be sent.
+        """
         if self._sessions.dirty:
             return self._clock()
         due_s = self._timers_checked_s + TIMERS_PERIOD_S

@@ -32,7 +32,10 @@ from parallelz.protocol.slices import payload_of, with_frames
 
 
 class FinalAnswers:
-    """Makes and delivers the final answer for each task.
+    """Tells clients how their tasks have ended, and records that in the history.
+
+    A result also goes to the tasks that take it as an input. For a map with ``save_as=``, it is
+    written to the disk first.
 
     Attributes
     ----------

@@ -175,7 +175,10 @@ class Membership:
             self.greet(hello, arrival, now_s)
 
     def open(self, now_s: float) -> None:
-        """Admit the peers that had to wait."""
+        """Handle the connection requests that were put off while the history was restored.
+
+        New engines are put off again as long as `holds_newcomers` is set.
+        """
         self.is_closed = False
         held, self._held = self._held, {}
         self.newcomers.clear()
@@ -233,7 +236,7 @@ class Membership:
             self.join(session, now_s)
 
     def _hold(self, hello: Hello, arrival: Arrival) -> None:
-        """Keep the hello of a peer that is admitted later."""
+        """Keep a peer's request to join (`hello`) until `open` is called, after a restart."""
         if len(self._held) < HELD_COUNT_MAX:
             self._held[arrival.routing_id] = arrival
         if hello.link == "bulk" and not hello.controller_id:  # tasks would come there
@@ -352,7 +355,11 @@ class Membership:
                 self.broken_lines[link.routing_id] = self._arrival_count
 
     def note_arrival(self, routing_id: bytes) -> None:
-        """Count an arrival; remember when a broken connection last delivered one."""
+        """Note that a message has arrived on the connection `routing_id`.
+
+        A broken connection may still have unread messages. These counts tell
+        `drop_broken_lines` when it has no more, and can be dropped without losing any.
+        """
         self._arrival_count += 1
         if routing_id in self.broken_lines:
             self.broken_lines[routing_id] = self._arrival_count
@@ -444,7 +451,11 @@ class Membership:
             self._router.send(routing_id, [pack(0, 0, [SayHello()])])
 
     def handle_goodbye(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
-        """Handle the goodbye of a peer."""
+        """Remove a peer that has announced its exit; for an engine, handle that as a loss.
+
+        If the engine was told to end and its supervisor is connected, nothing happens yet,
+        because the supervisor will report the end of the process.
+        """
         was_told = session.is_dismissed and not session.is_leaving
         supervisor = self._sessions.supervisor_of(session) if was_told else None
         if supervisor is not None and supervisor.control.routing_id is not None:
@@ -463,7 +474,11 @@ class Membership:
     def lose(
         self, session: Session, death: EngineDied, now_s: float, *, may_return: bool = False
     ) -> None:
-        """Handle the loss of an engine."""
+        """Drop an engine that has died or is given up, and have its tasks retried or failed.
+
+        `death` has the cause. Requests of clients stop waiting for the engine. With
+        `may_return`, it is admitted again if it reconnects.
+        """
         logger.warning("! lost %r: %s", session, death.cause)
         self._suspects.pop(session.id, None)
         self._tasks.handle(death, session.id, now_s)

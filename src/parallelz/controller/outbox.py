@@ -15,7 +15,9 @@ HURRIED_COUNT_MAX = 64  # of links, because each flush looks at them
 
 
 class Outbox:
-    """Sends at most one envelope per link and flush.
+    """Sends the controller's queued messages and acknowledgements to its peers.
+
+    At each `flush`, all messages for one link travel together, in one envelope.
 
     Attributes
     ----------

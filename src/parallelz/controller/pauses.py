@@ -17,7 +17,10 @@ GOING_ON = (
 
 
 class Pauses:
-    """Knows about stopped programs, sleeping laptops, and the paused workers of pools.
+    """Decides whether a silent peer is only paused, so that dropping it would lose work.
+
+    Examples are a program stopped with Ctrl-Z, a sleeping laptop, and the paused workers of a
+    pool. The controller waits longer for these than for other silent peers.
 
     Attributes
     ----------

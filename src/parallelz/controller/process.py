@@ -110,7 +110,7 @@ def recorder_command(
 
 
 class RecorderStarter:
-    """Returns a new recorder for each call.
+    """A callable that starts a recorder, the process that writes the cluster's history.
 
     The first one starts at once, because the stop of a short run would wait for its imports.
     It waits for its input, so a controller that cannot start changes no history.

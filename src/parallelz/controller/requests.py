@@ -98,7 +98,11 @@ class _Order(NamedTuple):
 
 
 class Requests:
-    """Answers each request once; some only after other peers have answered."""
+    """Handles the control requests of clients, such as to abort, shut down or show queues.
+
+    Each gets one reply, for some only after engines have answered or died. This class also
+    forwards live output, widgets and debugger messages between engines and clients.
+    """
 
     def __init__(
         self, scheduler: Scheduler, sessions: Sessions, tasks: Tasks, recording: Recording
@@ -209,6 +213,8 @@ class Requests:
         """Tell a client when its submitted tasks would survive a kill of the controller.
 
         If the client is leaving, its large arguments are first written to the disk.
+
+        `message` names the tasks; the reply follows when the history has stored them.
         """
         confirmed = TasksConfirmed(message.number_end, message.is_leaving)
         say = partial(session.control.put, confirmed)
@@ -224,7 +230,11 @@ class Requests:
         self._tasks.keep_arguments(session.id, tell)
 
     def check_postponed(self, now_s: float) -> None:
-        """Retry requests that waited for supervisors to join."""
+        """Retry the requests to restart engines whose supervisors had not connected yet.
+
+        Only a supervisor can start a replacement, so such a request waits a while before it
+        fails.
+        """
         postponed, self._postponed = self._postponed, []
         for session, message, until_s in postponed:
             self._shut_down(session, message, now_s, until_s)
@@ -262,7 +272,11 @@ class Requests:
         self._await(_Order(session, message.request_id, waiting))
 
     def dismiss(self, engine: Session, reason: str, now_s: float) -> None:
-        """Stop relying on an engine that is about to end."""
+        """Give no more balanced tasks to an engine that has announced its exit for `reason`.
+
+        Its queued ones are taken back, and clients are told that it has left. It still takes
+        direct tasks for a moment.
+        """
         engine.is_dismissed = True
         dismissed = EnginesDismissed([engine.engine_id], reason, takes_direct=True)
         self._tasks.handle(dismissed, engine.id, now_s)
@@ -440,7 +454,10 @@ class Requests:
             order.client.control.put(Reply(order.request_id, error=order.loss))
 
     def engine_is_gone(self, engine_id: EngineId) -> None:
-        """Stop waiting for an engine that is gone."""
+        """Stop waiting for a lost engine's answers, so that requests of clients do not hang.
+
+        A request that waited only for this engine gets its reply now.
+        """
         for key in list(self._orders):
             self._settle(key, [engine_id])
         for debugged in self._debugged.values():

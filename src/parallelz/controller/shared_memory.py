@@ -21,7 +21,10 @@ SWEEP_PERIOD_S = 1.0
 
 
 class SharedMemory:
-    """Holds received buffers, and removes the memory of dead processes.
+    """The controller's access to the shared memory in which local peers pass large buffers.
+
+    It keeps received buffers alive until they are forwarded, even if their owner dies, and
+    removes the memory that dead processes have left behind.
 
     Parameters
     ----------

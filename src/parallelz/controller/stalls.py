@@ -47,7 +47,11 @@ class ExpectedEngines:
         return self._check_s if is_due else None
 
     def check_timers(self, now_s: float) -> None:
-        """Report to the core if it is time and tasks lack engines."""
+        """Tell the scheduler periodically whether engines will come for tasks that lack one.
+
+        The scheduler then warns the clients of these tasks, or fails the tasks if none will
+        come.
+        """
         if now_s < self._check_s:
             return
         self._check_s = now_s + POLL_PERIOD_S

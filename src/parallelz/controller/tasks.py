@@ -244,9 +244,10 @@ class Tasks:
                     self._recording.spilled.add(session.id, number, work)
 
     def keep_arguments(self, client: SessionId, tell: Callable[[str], None]) -> None:
-        """Spill the data that the history lacks for the tasks of a departing client.
+        """Write a departing client's large arguments to disk, so its tasks survive a restart.
 
-        Afterwards, call `tell` with what has gone wrong, or with "".
+        The history does not keep them, and the client could no longer send them again.
+        Afterwards, `tell` is called with what has gone wrong, or with "".
         """
         for input_id, result in self._inputs.values.items():
             if not result.is_large:
@@ -410,7 +411,11 @@ class Tasks:
         self._answers.sent_early = event.task_id
 
     def _catch_up(self, now_s: float) -> None:
-        """Handle the events and the changes of values that other actions have caused."""
+        """Handle the follow-up events and transfers that earlier actions have queued.
+
+        Carrying out an action of the scheduler can cause another event for it, such as the
+        arrival of an input. This repeats until nothing is left.
+        """
         while self._later or self._locations.actions or self.data.staging.is_due:
             if not self._later:
                 self.data.advance()

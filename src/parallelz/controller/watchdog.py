@@ -113,7 +113,10 @@ def secrets_for(order: StartOrder) -> ClusterSecrets:
 
 
 class Watchdog:
-    """Run one controller until it ends or nobody needs it any more.
+    """Runs a controller on a remote host, and ends it when nobody needs it any more.
+
+    Its orders come over SSH from the *keeper*, the process that manages the cluster. If the
+    keeper stays silent or gone for too long, the controller is killed.
 
     Parameters
     ----------

@@ -390,7 +390,10 @@ class Recording:
         self.when_recorded(partial(self.pending_acks.release_one, hold), is_urgent=False)
 
     def has_function(self, digest: Digest) -> bool:
-        """Whether the definition of a function was recorded lately."""
+        """Return whether the pickled function with this digest was lately sent to the history.
+
+        If so, it need not be recorded again for a new task.
+        """
         return digest in self._defined
 
     def function_defined(
@@ -489,7 +492,12 @@ class Recording:
         return link
 
     def take_acknowledgement(self, link: Link, number: int) -> None:
-        """Handle the acknowledgement of a peer for our envelopes up to `number`."""
+        """Handle the acknowledgement of a peer for our envelopes up to `number`.
+
+        If `link` leads to the recorder, these records are now stored, and whatever waited for
+        them goes ahead. If it leads to a client, the results that it has received can be
+        recorded.
+        """
         if link is self.link:
             if number > self._acked:
                 self._acked = number
@@ -509,7 +517,11 @@ class Recording:
         return made + bool(self._sender.waiting) + bool(self._records)
 
     def when_safe(self, link: Link, number: int) -> None:
-        """Acknowledge an envelope of a peer once its records are stored."""
+        """Acknowledge an envelope of a peer once its records are stored.
+
+        `number` is the envelope's number on `link`. The peer keeps the envelope until then, so
+        a controller that is killed loses nothing. If recording has failed, there is no wait.
+        """
         target = self._target
         is_safe = self._start is None or target <= self._acked_before + self._acked
         if not self._is_holding_back:
@@ -602,7 +614,10 @@ class Recording:
 
     @property
     def has_begun(self) -> bool:
-        """Whether a recorder has acknowledged anything."""
+        """Whether a recorder, the process that writes the history, has acknowledged anything.
+
+        Until then, new engines get tasks without waiting for their arrival to be recorded.
+        """
         return self._acked_before + self._acked > 0
 
     @property
@@ -611,7 +626,10 @@ class Recording:
 
     @property
     def _given_up_s(self) -> float:
-        """When recording counts as failed, unless something is stored before."""
+        """The time at which to stop waiting for the history, unless it stores something first.
+
+        The controller then acknowledges messages without recording them, so that tasks go on.
+        """
         unrecorded_s = self._limits.unrecorded_s
         failed_s = max(self._failing_since_s, self._progress_s) + unrecorded_s
         return min(failed_s, self._progress_s + max(unrecorded_s, STUCK_S))
@@ -782,7 +800,10 @@ class Recording:
         )
 
     def is_ours(self, pid: int) -> bool:
-        """Whether this process is the recorder that was started last."""
+        """Return whether `pid` is the recorder process that this controller has started last.
+
+        Any other recorder, such as that of a dead controller, is refused when it connects.
+        """
         return self._process is not None and self._process.pid == pid
 
     def give_up(self, pid: int) -> None:

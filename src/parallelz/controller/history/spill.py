@@ -43,7 +43,11 @@ class StoredWork(msgspec.Struct, array_like=True):
 
 
 class StoredValue(msgspec.Struct, array_like=True):
-    """A value that several tasks may need: a function, data that it reads, or a result."""
+    """An entry in the index of a file on disk, for something that several tasks may need.
+
+    That is a function, data that it reads, or a result. `data` and `buffers` are the positions
+    of its pickle and its buffers in the file; `parts` has the keys of the data that it reads.
+    """
 
     key: Digest  # of a result: its task id
     name: str
@@ -53,7 +57,11 @@ class StoredValue(msgspec.Struct, array_like=True):
 
 
 class Head(msgspec.Struct, array_like=True):
-    """The table of contents of a file."""
+    """The table of contents of a file that keeps large arguments over a controller restart.
+
+    The rest of the file consists of buffers with these `sizes`. `works` and `values` say which
+    of them are the arguments of tasks, and which are functions or results.
+    """
 
     sizes: list[int] = []  # of each blob
     works: list[StoredWork] = []
@@ -112,7 +120,10 @@ class _Draft:
 
 @dataclass
 class _File:
-    """A file that exists or is being written."""
+    """The bookkeeping for one file with large arguments of clients that have left.
+
+    It counts the submissions that need the file, which is deleted when none is left.
+    """
 
     clients: set[SessionId] = field(default_factory=set)  # whose tasks need it
     nbytes: int = 0
@@ -121,7 +132,10 @@ class _File:
 
 
 class _SpilledWork(NamedTuple):
-    """Arguments that an earlier controller has stored."""
+    """The place on disk where a controller before a restart has stored tasks' arguments.
+
+    `file` is the file's number, `blobs` are all its buffers, and `work` says which are theirs.
+    """
 
     file: int
     work: StoredWork
@@ -376,7 +390,10 @@ class SpilledArguments:
     # -- after a restart -------------------------------------------------------------------
 
     def load(self) -> None:
-        """Find the files of an earlier controller."""
+        """Read the files in which the controller before a restart has stored large arguments.
+
+        `find` then takes from them what the history lacks to run the restored tasks.
+        """
         for number, raw, body in () if self._store is None else self._store.stored():
             head = _decode(raw)
             ends = list(accumulate(head.sizes, initial=0))

@@ -33,7 +33,10 @@ FULL_PART = 2  # warn when they take half of the room
 
 
 class Unclaimed:
-    """Records large results as fast as the recorder writes them.
+    """Feeds large results that no client has received to the history, as fast as it writes.
+
+    The engines keep these results meanwhile, so that they do not fill the memory of the
+    controller and of the recorder, the process that writes the history.
 
     Parameters
     ----------

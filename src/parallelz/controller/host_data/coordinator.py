@@ -147,7 +147,12 @@ class HostData:
                 stage.put(KeepResults(client, number_of(task_id), 1))
 
     def check_timers(self, now_s: float, *, is_restoring: bool) -> None:
-        """Give up absent depots, and free what nobody needs any more."""
+        """Do the periodic upkeep of the large results and arguments that stay on hosts.
+
+        This gives up hosts that stay unreachable, frees data that nobody needs, and postpones
+        the time limits of tasks that wait for data. While `is_restoring` after a controller
+        restart, the results of absent clients are not freed.
+        """
         if now_s < self._timers_s:
             return
         self._timers_s = now_s + TIMERS_PERIOD_S

@@ -95,7 +95,7 @@ class Inputs:
             self._locations.results[input_id] = value
 
     def replace(self, input_id: TaskId, result: KeptResult) -> None:
-        """Use another result instead of a lost one."""
+        """Give waiting tasks the recomputed `result` of `input_id` in place of the lost one."""
         self._drop(input_id)
         self.offer(input_id, result)
 
@@ -138,7 +138,10 @@ class Inputs:
                 self.answer(task_id)
 
     def provide(self, message: ProvideValue, buffers: Sequence[Buffer]) -> None:
-        """Accept a result that a client was asked for."""
+        """Accept a client's reply to a request for an earlier result that a new task needs.
+
+        The scheduler is then told whether that input is available.
+        """
         if message.is_held:
             self.offer(message.task_id, KeptResult(message.data, buffers))
         self.answer(message.task_id)

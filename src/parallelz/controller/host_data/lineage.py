@@ -158,7 +158,10 @@ class Lineage:
         return True
 
     def _warn(self, task_id: TaskId, loss: str) -> None:
-        """Tell a client, once for each lost host, that it may have to wait for reruns."""
+        """Warn a client that a result was lost with its host, and is being computed again.
+
+        Each client is warned once for each `loss`, the text that says what has happened.
+        """
         client = self._sessions.by_id.get(session_of(task_id))
         if client is not None and loss not in self._warned.setdefault(client, set()):
             self._warned[client].add(loss)

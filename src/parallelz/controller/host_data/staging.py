@@ -254,7 +254,11 @@ class Staging:
         return {k for s in stages for staged in (*s.waiting, *s.sent) for k in staged.keys}
 
     def check_timers(self) -> None:
-        """Release what engines have received, and the controller's spare copies."""
+        """Free large values that engines have received, and the controller's spare copies.
+
+        This also makes each waiting message check again whether its values have reached its
+        host.
+        """
         needed: set[str] = set()
         for stage in self.stages.values():
             self.is_due = True

@@ -128,7 +128,11 @@ class Transfers:
         return known
 
     def linger(self, values: list[Value]) -> None:
-        """Keep shared values on their hosts for a while, where the next engine can get them."""
+        """Keep shared values on their hosts for a while, where the next engine can get them.
+
+        This is for the large data of a function. Without it, each engine of a host that gets
+        the function a little later would cause another transfer.
+        """
         for value in values:
             value.holders[self], self._lingering[value] = None, 0.0
 
@@ -348,7 +352,12 @@ class Transfers:
         ]
 
     def part(self, session: Session, reason: str, *, is_final: bool) -> None:
-        """Handle the end of a session; `is_final`: its peer will certainly not return."""
+        """Forget the copies of large values at a client or a host whose session has ended.
+
+        Values without another copy are lost, and `reason` explains that to users. `is_final`
+        means that the peer will certainly not return, so the results held for a client can be
+        freed.
+        """
         if session.role == "client" and is_final:
             self.owners.part(session.id)
         site_id = session.id if session.role == "client" else session.depot
@@ -374,7 +383,10 @@ class Transfers:
             client.control.put(Notice(text, is_about_loss=True))
 
     def _forgive(self, now_s: float) -> None:
-        """Forget after a while which depots were unreachable or full."""
+        """Forget after a while which hosts were unreachable or full, so they are tried again.
+
+        Otherwise one failure would send their large data through the controller for ever.
+        """
         sites = self.locations.sites.values()
         if 0.0 < self._retry_s <= now_s:
             self._retry_s = 0.0

@@ -95,7 +95,10 @@ class PendingAcks:
 
     @property
     def awaits_ends(self) -> bool:
-        """Whether any envelope waits for a task to end."""
+        """Whether any acknowledgement is being delayed until a task has ended.
+
+        For example, a client must keep large arguments, which the history lacks, until then.
+        """
         return bool(self._until_ended or self._slices)
 
     @property

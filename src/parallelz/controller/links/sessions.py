@@ -65,7 +65,11 @@ class Definition(NamedTuple):
 
 
 class Link:
-    """The controller's end of one link of a session."""
+    """The controller's end of one reliable, ordered channel of messages to a peer process.
+
+    Each peer (`session`) has two: one for tasks and results, and one for control messages. A
+    link outlives broken connections. It enters itself in `dirty` when it has something to send.
+    """
 
     __slots__ = ("_dirty", "fd", "receiver", "routing_id", "sender", "session")
 
@@ -88,7 +92,9 @@ class Link:
 
 
 class Session:
-    """One life of a peer process.
+    """The controller's record of one peer, such as a client or engine, until it is dropped.
+
+    It has the peer's role, its two links for messages, and what is known about its state.
 
     Attributes
     ----------
@@ -162,7 +168,7 @@ class Session:
 
     @property
     def links(self) -> tuple[Link, Link]:
-        """Both links."""
+        """The two channels to this peer: `bulk` for tasks and results, and `control`."""
         return self.bulk, self.control
 
     @property
@@ -181,7 +187,10 @@ class Session:
 
 
 class Sessions:
-    """All sessions, and the connection of each link."""
+    """The controller's registry of its peers, by session id, engine id and connection.
+
+    It also checks a new peer's token against `secrets`, and gives engines their ids.
+    """
 
     def __init__(self, secrets: ClusterSecrets, controller_id: str) -> None:
         self._secrets = secrets
@@ -298,7 +307,10 @@ class Sessions:
         return session
 
     def skip_engine_ids(self, count: int) -> None:
-        """Make sure that no new engine gets an id below `count`."""
+        """Make sure that no new engine gets an id below `count`.
+
+        This keeps ids free that engines had before a restart, or that MPI ranks will get.
+        """
         self._next_engine_id = max(self._next_engine_id, count)
 
     def attach(self, link: Link, routing_id: bytes, fd: int) -> None:
@@ -309,11 +321,18 @@ class Sessions:
         self._by_fd[fd] = link
 
     def release_fd(self, fd: int) -> Link | None:
-        """Forget a file descriptor; return the link whose connection had it."""
+        """Forget the file descriptor of a broken connection; return the link that used it.
+
+        The system may reuse the number for a new connection, which must not be mistaken for the
+        old one. Return None if no link had it.
+        """
         return self._by_fd.pop(fd, None)
 
     def cut(self, link: Link) -> None:
-        """Forget the connection of a link."""
+        """Detach a link to a peer from its network connection, which is broken or replaced.
+
+        The link keeps its unacknowledged messages for the next connection.
+        """
         if link.routing_id is not None:
             self.routes.pop(link.routing_id, None)
             if self._by_fd.get(link.fd) is link:
@@ -383,7 +402,11 @@ class Sessions:
         return [session for session in self.by_id.values() if session.role == role]
 
     def engines_by_packages(self) -> dict[str, list[EngineId]]:
-        """Return the ids of the engines that have each `Hello.packages`."""
+        """Return the ids of the engines, grouped by the packages that they have reported.
+
+        The key is the text `packages` with which an engine has introduced itself. Clients get
+        this when they connect.
+        """
         found: dict[str, list[EngineId]] = {}
         for engine_id, session in self.by_engine.items():
             found.setdefault(session.packages, []).append(engine_id)

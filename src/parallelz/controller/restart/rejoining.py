@@ -188,7 +188,12 @@ class Rejoining:
         buffers: Sequence[Buffer],
         now_s: float,
     ) -> None:
-        """Handle an engine's report about tasks, or keep it until its task is known."""
+        """Handle an engine's report about tasks, or keep it until its task is known.
+
+        This is for the time after a controller restart, when a result may arrive before its
+        client has submitted the task again. `engine` is the session that ran the task, and
+        `link` brought the report.
+        """
         match message:
             case BatchFinished() if not self._was_placed(message, engine):
                 for place in range(len(message.data)):
