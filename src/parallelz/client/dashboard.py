@@ -23,7 +23,11 @@ END_TIMEOUT_S = 5.0
 
 
 class Order(msgspec.Struct):
-    """The first message to the process of a dashboard."""
+    """The first message to a dashboard's process: which cluster to show, and how.
+
+    It names the cluster by its connection details or by its profile and id, and says on which
+    port to serve and whether to open a browser.
+    """
 
     connection: ConnectionInfo | None
     profile_dir: str = ""

@@ -347,7 +347,11 @@ def checked_positions(key: SupportsIndex | slice | Sequence[SupportsIndex]) -> T
 def send_signal(
     connection: Connection, sig: SupportsIndex | str, targets: Targets, *, waits: bool
 ) -> None:
-    """Send a signal to engines; see `Client.send_signal`."""
+    """Send the signal `sig`, given by number or name, to the engines in `targets`.
+
+    With `waits`, return only after the request was answered. This implements
+    `Client.send_signal`.
+    """
     name = signal_name(sig)
     kind = InterruptEngines if name == "SIGINT" else partial(SignalEngines, signal=name)
     order(connection, kind, targets, waits=waits)

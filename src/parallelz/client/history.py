@@ -70,7 +70,11 @@ def db_query(
 
 
 def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
-    """Check a query, and convert it for msgpack."""
+    """Check a user's query of the task history, and return it in a form that can be sent.
+
+    Its values become plain types that msgpack can encode. The user is warned if it asks for a
+    status that no recorded task can have, because that would silently match nothing.
+    """
     plainer = cast("Mapping[str, object]", _plain(query, 0, itertools.count()))
     named = statuses_named(parse(plainer))
     unknown = [state for state in (WAITING, QUEUED, RUNNING) if state in named]
@@ -153,7 +157,11 @@ def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
 def result_status(
     connection: Connection, jobs: Jobs, *, status_only: bool
 ) -> dict[str, object]:
-    """Return which tasks have ended; see `Client.result_status`."""
+    """Return the ids of the tasks in `jobs`, under the keys "pending" and "completed".
+
+    Unless `status_only` is true, the dict also has each completed task's value or error under
+    its id. This implements `Client.result_status`.
+    """
     task_ids = ids_of(connection, jobs)
     known = statuses_of(connection, task_ids)
     completed = [task_id for task_id in task_ids if known[task_id] != "pending"]
@@ -171,7 +179,11 @@ def result_status(
 
 
 def purge(connection: Connection, jobs: Jobs, targets: Targets) -> None:
-    """Delete finished tasks everywhere; see `Client.purge_results`."""
+    """Delete the results of finished tasks, from the cluster's history and from this client.
+
+    `jobs` selects tasks, and `targets` selects them by their engines. This implements
+    `Client.purge_results`.
+    """
     purge_recorded(connection, jobs, targets)
     if not _is_all(jobs) or not connection.ledger.awaited:
         purge_held(connection, jobs, targets)

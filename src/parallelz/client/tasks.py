@@ -123,7 +123,11 @@ def is_one(jobs: object, task_ids: Sequence[TaskId]) -> bool:
 
 
 def abort(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
-    """Abort tasks that have not started; see `Client.abort`."""
+    """Ask the controller to drop tasks that have not started, and wait for its answer.
+
+    `jobs` selects the tasks, and `targets` the engines; None sets no restriction. This
+    implements `Client.abort`.
+    """
     spans = None if jobs is None else [*spans_of(ids_to_end(connection, jobs))]
     engine_ids = None if targets is None else resolve_to_list(connection, targets)
     if spans is None or spans:
@@ -132,7 +136,11 @@ def abort(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
 
 
 def cancel(connection: Connection, jobs: Jobs, grace_s: float) -> None:
-    """Cancel tasks, including running ones; see `Client.cancel`."""
+    """Ask the controller to stop the tasks in `jobs`, even if they are already running.
+
+    `grace_s` is how long an interrupted task may take to end before it is stopped by force.
+    This implements `Client.cancel`.
+    """
     if spans := [*spans_of(ids_to_end(connection, jobs))]:
         connection.answer_to(lambda number: CancelTasks(number, spans, grace_s))
 

@@ -30,7 +30,10 @@ HONOURED_FLAGS = {"block", "track", "seed", "label", "tags", "keep", "labels", "
 
 
 class CreatingView(Protocol):
-    """What this module needs of a `View`."""
+    """The members of a `View` that are needed to create an actor on one of its engines.
+
+    These are its connection, seed, cache, engines and task options.
+    """
 
     _connection: Connection
     _streams: Streams | None
@@ -46,7 +49,11 @@ Arguments = tuple[tuple[object, ...], dict[str, object]]
 def new_actor(
     view: CreatingView, flags: Mapping[str, Any], factory: Function, arguments: Arguments
 ) -> Actor:
-    """Return a new actor; `flags` are those that were set on the view."""
+    """Create an object on one of a view's engines, and return a handle to call its methods.
+
+    The engine makes the object by calling `factory` with `arguments`. `flags` has the options
+    that the user has set on the view.
+    """
     caller = _create(view, flags, factory, arguments, is_stream=False)
     return Actor(caller.address, factory, caller)
 

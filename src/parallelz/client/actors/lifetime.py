@@ -72,7 +72,10 @@ class OwnActors:
 
 
 def own_actors(connection: Connection) -> OwnActors:
-    """Return the actors of a client."""
+    """Return the record of the actors that a client has created; make it on first use.
+
+    It serves to close them before the client closes.
+    """
     return by_client.get(connection.session_id) or OwnActors(connection)
 
 

@@ -277,7 +277,7 @@ class CachedCalls:
         return kind, (*row, *args[len(self._sequences) :]), kwargs
 
     def apply(self, call: Call) -> CachedResult:
-        """Look up or submit a single call."""
+        """Return a call's result from the cache, or submit the call and cache it later."""
         self._read_function()
         call = self._streams.seeded_next(call) if self._streams else call
         places = [self._place(call)]

@@ -80,10 +80,11 @@ class Entries:
         self._shared_changes: dict[tuple[str, bytes], str] = {}
 
     def look(self, *, waits_for_engine: bool = True) -> Files:
-        """Return a fresh view of the files, to check cached results against.
+        """Return a new `Files` object, which tells the state of the files that tasks see.
 
-        Questions about code are answered with its state at the time of the call, not with its
-        present state.
+        The cache checks its results against that. For code, it answers with the state at the
+        time of the cached call. If the files are on another host and no engine is left to ask,
+        it may wait for one only with `waits_for_engine`, and otherwise raises CannotCache.
         """
         here = self._surroundings.files(waits_for_engine=waits_for_engine)
         here.code_states = self._keys.code_states
@@ -408,10 +409,11 @@ class _ReportCheck:
         return uses
 
     def _is_trusted(self, use: Use, report: Report) -> bool:
-        """Return whether to accept the state that an engine has reported for an input.
+        """Return whether to store an input's state as the engine reported it, unchecked.
 
-        That is so if the files are on another host, and asking an engine would only repeat the
-        check that was made when the task ended.
+        `use` is the input, such as a file, and `report` lists what the task has used. The
+        answer is yes if the files are on another host, and asking an engine would only repeat
+        the check that was made when the task ended.
         """
         return (
             self.here.is_remote and report.cwd == self.here.cwd and use not in report.remembered

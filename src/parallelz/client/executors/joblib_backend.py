@@ -35,7 +35,7 @@ from parallelz.system.python.joblib_hook import JOBLIB_NAME
 
 
 class View(PoolView, Protocol):
-    """What the backend needs of a view."""
+    """The members of a view that the joblib backend uses to run batches on its engines."""
 
     @property
     def executor(self) -> ViewExecutor[Any]:
@@ -120,7 +120,11 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def _connected(
         self, initializer: Callable[..., object] | None, initargs: Iterable[object]
     ) -> ParallelzBackend:
-        """Return a backend for one Parallel."""
+        """Return a new backend that is bound to a view, for one `joblib.Parallel` object.
+
+        It uses the view that the user gave, or else finds one. If there is an `initializer`,
+        the engines call it with `initargs` before their tasks.
+        """
         check_initializer(initializer)
         given = self._view
         find = self._find if given is None else lambda: (given, None)

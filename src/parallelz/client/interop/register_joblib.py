@@ -10,7 +10,7 @@ from parallelz.system.python.joblib_hook import JOBLIB_NAME, check_joblib
 
 
 class _OwnClient(Client):
-    """A client for a single Parallel."""
+    """A client that the joblib backend opens for one `Parallel`, if the user has none open."""
 
 
 def register_joblib_backend(

@@ -41,7 +41,11 @@ class Interrupted(KeyboardInterrupt):
 
 
 class CellWatch:
-    """Waits for the tasks of one cell on the engines of a view."""
+    """Waits while engines run a ``%%px`` cell, and shows their output and errors.
+
+    `result` has one task for each engine of `view`. `options` are those of the magic, such as
+    whether output appears as it arrives.
+    """
 
     def __init__(self, result: AsyncResult, view: DirectView, options: CellOptions) -> None:
         self._result = result

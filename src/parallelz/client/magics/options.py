@@ -52,7 +52,7 @@ def make_parser(
 
 
 def add_running(parser: MagicArgumentParser) -> None:
-    """Add the options that say how cells run."""
+    """Add the magics' options for where and how a cell runs, such as --targets and --block."""
     add = parser.add_argument
     on, off = (partial(add, action="store_const", const=value) for value in (True, False))
     add("-t", "--targets", help="the engines: all, 0, [0,1] or ::2")
@@ -84,7 +84,7 @@ def add_running(parser: MagicArgumentParser) -> None:
 
 
 def add_showing(parser: MagicArgumentParser) -> None:
-    """Add the options that say how results are shown."""
+    """Add the magics' options that group the engines' output, or store the result in a name."""
     add = parser.add_argument
     add(
         "--group-outputs",

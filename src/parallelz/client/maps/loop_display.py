@@ -37,14 +37,14 @@ class LoopDisplay:
             bar.hide()
 
     def count_result(self) -> None:
-        """Note that the loop is about to get a result."""
+        """Advance the progress bar by one result, and hide it, as the loop may print next."""
         if self._bar is not None:
             self._bar.done += 1
             self._update_if_due()
             self._bar.hide()
 
     def finish(self) -> None:
-        """Say how much output was omitted."""
+        """Say how much of the tasks' printed output was left out, when the loop has ended."""
         self._echo.finish()
 
     def _wait(self, is_done: Callable[[], bool]) -> None:

@@ -64,7 +64,10 @@ class Node:
 
 
 def flame_graph(root: Node, text: str) -> str:
-    """Return a flame graph as HTML, under a heading."""
+    """Return HTML for a flame graph, which shows in which calls tasks spend their time.
+
+    `root` is the tree of calls with their times, and `text` is the heading.
+    """
     heading = f"<p>{html.escape(text)}</p>"
     if not root.seconds:
         return heading

@@ -112,7 +112,7 @@ class Profile:
         return shown
 
     def _repr_html_(self) -> str:
-        """Return the flame graph."""
+        """Return the sampled call stacks as a flame graph in HTML, which notebooks display."""
         root = Node("all tasks", "")
         for stack, frames in self._stacks():
             root.add(frames, stack.seconds)

@@ -345,7 +345,10 @@ def _tail(run: PastRun) -> tuple[float, PastTask]:
 def write_client_report(
     connection: Connection, path: str | os.PathLike[str], tasks: Chosen
 ) -> Path:
-    """Write the report of `Client.report`, and return its path."""
+    """Write an HTML page about how the chosen `tasks` ran, and return the file's path.
+
+    The facts come from the cluster's history. This implements `Client.report`.
+    """
     ledger = connection.ledger
     engines = [*ledger.engines.values(), *ledger.past_engines.values()]
     run = read_run(connection, tasks)

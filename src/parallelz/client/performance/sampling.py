@@ -25,7 +25,11 @@ NO_USAGE = Usage(None, None)
 
 
 class Moment(NamedTuple):
-    """One sample of a cluster."""
+    """The state of a cluster at one time; two of these give rates, such as tasks per second.
+
+    `at_s` is when it was sampled, `overview` is the controller's summary of tasks and engines,
+    and `usage` has the resources that each engine's process uses.
+    """
 
     at_s: float
     overview: Overview
@@ -64,7 +68,10 @@ def _ran(overview: Overview) -> int:
 
 
 class Sampler:
-    """Keeps the last two samples of a cluster, `before` and `now`."""
+    """Polls a cluster's state for monitoring, and keeps the last two samples.
+
+    They are `before` and `now`. Comparing them gives rates, such as tasks per second.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._poller = OverviewPoller(connection)

@@ -82,7 +82,10 @@ class StacksNow(list[EngineStacks]):
 
 
 def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
-    """Return what engines are doing; see `Client.stacks`."""
+    """Ask the engines in `targets` for their call stacks, to show where each task is now.
+
+    This implements `Client.stacks`.
+    """
     engine_ids = resolve_to_list(connection, targets)
     overview = ask_state(connection, Overview, "overview")
     loads = {load.engine_id: load for load in overview.engines}

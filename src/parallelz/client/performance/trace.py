@@ -47,7 +47,11 @@ def _pieces(run: PastRun) -> Iterator[str]:
 
 
 def trace_events(run: PastRun) -> Iterator[Event]:
-    """Yield the events of the trace."""
+    """Yield the events of a Chrome trace file, which shows a past run as a timeline.
+
+    Each host appears as a process, and each engine as a thread with its tasks. Counters show
+    how many tasks wait and run.
+    """
     names = dict.fromkeys(engine.host for engine in run.engines)
     hosts = {host: number for number, host in enumerate(names, start=1)}
     tracks = {engine: number for number, engine in enumerate(run.engines, start=THREADS_START)}

@@ -363,7 +363,10 @@ class AsyncResult(Future[R]):
 
     @contextlib.contextmanager
     def _showing(self, display: CallDisplay) -> Iterator[None]:
-        """Update a display during all waits of this thread in a block."""
+        """Show `display` during a block, and keep it updated whenever this thread waits.
+
+        The display has what the user sees while the tasks run: their output and a progress bar.
+        """
         self._display = threading.get_ident(), display
         try:
             with display.shown():
@@ -754,7 +757,10 @@ class AsyncResult(Future[R]):
         return future
 
     def _become_future(self) -> None:
-        """Add the attributes that `concurrent.futures` reads."""
+        """Initialize this result as a `Future`, so that `concurrent.futures.wait` accepts it.
+
+        This is put off until it is needed, and further calls do nothing.
+        """
         with _becoming_future:
             if "_condition" in vars(self):
                 return

@@ -44,7 +44,7 @@ ESTIMATED_COUNT_MAX = 10_000
 
 
 class Tasks(Protocol):
-    """What this module needs of an `AsyncResult`."""
+    """The members of an `AsyncResult` that are needed to show its progress and output."""
 
     _connection: Connection
     _is_single: bool
@@ -237,7 +237,11 @@ class CallDisplay:
 
 
 class _Progress:
-    """Keeps the bar of a result up to date."""
+    """Keeps a progress bar up to date while the user waits for the tasks of a result.
+
+    It also estimates the remaining time. `label` is the bar's title; if it is empty, the names
+    of the called functions are used.
+    """
 
     def __init__(self, tasks: Tasks, label: str) -> None:
         from parallelz.client.results.progress import Bar

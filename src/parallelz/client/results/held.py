@@ -60,7 +60,7 @@ def wait_for_copies(
 
 
 def is_kept(submission: Submission) -> bool:
-    """Return whether tasks have ``keep=True``."""
+    """Return whether tasks have ``keep=True``, which leaves results on the engines' hosts."""
     return submission.options is not None and submission.options.keep
 
 

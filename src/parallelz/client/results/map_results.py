@@ -65,7 +65,11 @@ __tracebackhide__ = is_parallelz_error
 
 
 class MapOptions(TypedDict):
-    """The keywords of a map that concern its result."""
+    """The keywords of a map that say how its results and errors are delivered.
+
+    `ordered`: iteration follows the input, not the order of completion. `return_exceptions`:
+    errors are returned as values. `fail_fast`: the first failure cancels the other tasks.
+    """
 
     ordered: bool
     return_exceptions: bool
@@ -90,7 +94,10 @@ class ItemOf:
 
 
 class ResultIterator(Iterator[ResultValue]):
-    """An iterator over the results of tasks."""
+    """The base class of iterators over tasks' results that can be the input of another map.
+
+    That map can then take the results without first downloading their values to the client.
+    """
 
     _detour = ""  # why kept results come here although the program has not asked for them
 

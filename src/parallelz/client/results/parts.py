@@ -24,7 +24,10 @@ Item = Any
 
 
 def check_dist(dist: str) -> None:
-    """Raise ValueError unless `dist` is a way to distribute."""
+    """Raise ValueError unless `dist` names a way to divide a sequence among engines.
+
+    These are "b" for consecutive blocks, and "r" for round-robin.
+    """
     if dist not in ("b", "r"):
         raise ValueError(f"dist must be 'b' (blocks) or 'r' (round-robin), not {dist!r}")
 

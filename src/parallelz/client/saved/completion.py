@@ -71,7 +71,11 @@ def complete(
 def _options_of(
     connection: Connection, saved: TaskOptions, given: Mapping[str, Any]
 ) -> TaskOptions:
-    """Return the saved options with these changes."""
+    """Return the task options for running the missing items of a saved map again.
+
+    These are the `saved` options, overridden by those `given` now. The tag with the seed is
+    kept. A restriction to engines that have all left is dropped.
+    """
     changes = dict(given)
     if "tags" in changes and SEED_TAG in saved.tags:
         changes["tags"] = {SEED_TAG: saved.tags[SEED_TAG], **given["tags"]}

@@ -22,7 +22,7 @@ class Ask(Protocol):
     """A function that runs a request on the host that has a saved map's files."""
 
     def __call__(self, request: Request[T], /) -> T:
-        """Wait for the answer, and return it."""
+        """Run a request on the host that has a saved map's files, and return its answer."""
 
 
 def own_home() -> Home:
@@ -31,7 +31,7 @@ def own_home() -> Home:
 
 
 def ask_here(request: Request[T]) -> T:
-    """Run a request in this process."""
+    """Run a request for a saved map's files in this process, as they are on this host."""
     return request.run()
 
 
@@ -44,7 +44,10 @@ def message_for(request: Request[T]) -> Callable[[int], AskSaved]:
 
 
 def through(connection: Connection) -> Ask:
-    """Return a function that lets the controller run a request."""
+    """Return a function that runs requests for a saved map's files on the controller.
+
+    With it, a client can use maps that are saved on the controller's host.
+    """
 
     def ask(request: Request[T]) -> T:
         return request.answer_in(connection.answer_to(message_for(request), msgspec.Raw))

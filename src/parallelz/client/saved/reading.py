@@ -60,7 +60,10 @@ class SavedTask(RecordedTask):
                 answer.buffers[0]
 
     def give_up(self, saved: SavedMap) -> None:
-        """End the task without a result."""
+        """Mark the task as lost, because the saved map has no result for its item.
+
+        The error tells the user how to compute it with `resubmit`.
+        """
         self.lose(
             "its result is not saved. Unless it is still running in another cluster,"
             f" rc.resubmit({saved.about.name!r}) computes it"
@@ -68,7 +71,10 @@ class SavedTask(RecordedTask):
 
 
 def tasks_of(saved: SavedMap) -> list[SavedTask]:
-    """Return a task for each item, without its answer."""
+    """Return an object for the latest task of each item of a saved map, in order.
+
+    Their results are not loaded yet; `SavedTask.read` does that.
+    """
     about, latest = saved.about, saved.latest_tasks()
     tasks = []
     with collection_paused():

@@ -99,7 +99,10 @@ def _withdraw(connection: Connection, request: Delete) -> None:
 
 
 def prepared(connection: Connection, fixed: Fixed, calls: Sequence[Call]) -> list[PreparedTask]:
-    """Pickle each call on its own."""
+    """Pickle each call of a map with ``save_as=`` separately, so that any can be run again.
+
+    `fixed` is the pickled function. A pickling error names the item that has caused it.
+    """
     tasks: list[PreparedTask] = []
     with items_named(2, lambda call, _: call), collection_paused():
         try:

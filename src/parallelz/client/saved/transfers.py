@@ -129,7 +129,10 @@ class RemoteShelf:
         return whole
 
     def add(self, records: Iterable[tuple[bytes, Stored]], label: str) -> None:
-        """Store records in a new file."""
+        """Write records, each a key and its data, to a new file on the saved map's host.
+
+        They are sent in pages. `label` begins the progress lines that appear if this is slow.
+        """
         pieces = [piece for key, stored in records for piece in pieces_of(key, *stored)]
         meter, file = Meter(label, sum(map(len, pieces))), new_log_name()
         with io.BufferedReader(_Stream(pieces)) as stream:

@@ -391,7 +391,10 @@ class PoolIterator(Iterator[T]):
         self._jobs.remove(self)
 
     def _take(self, until_s: float | None) -> None:
-        """Put the items of the next task into `_items`."""
+        """Wait for the next task of a pool's `imap`, and store its results for iteration.
+
+        Raise a timeout error at the deadline `until_s`, and StopIteration if no task is left.
+        """
         if not self._next:
             try:
                 self._next.append(self._entries.get(timeout=time_left(until_s)))

@@ -48,7 +48,7 @@ CHUNKS_PER_ENGINE = 64
 
 
 class Worker(NamedTuple):
-    """What programs read from the processes in ``Pool._pool``."""
+    """Stands in for a process in ``Pool._pool``, whose `name` and `pid` some programs read."""
 
     name: str
     pid: int

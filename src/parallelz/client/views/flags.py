@@ -170,7 +170,7 @@ def flags_of(kind: type) -> tuple[str, ...]:
 
 
 def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
-    """Return the options that were set, as they are shown."""
+    """Return the options that the user has set on a view, by name, in a form for display."""
     kind: type = type(view)
     flags = {name: vars(view)[name] for name in flags_of(kind) if name in vars(view)}
     if view.block:
@@ -183,7 +183,10 @@ def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
 
 
 def check_attribute(view: Any, name: str, value: object) -> None:  # noqa: ANN401 - a `View`
-    """Raise AttributeError if an assignment would have no effect."""
+    """Raise AttributeError if the user assigns to a view's attribute without any effect.
+
+    That is a misspelled option, or `targets` or `balanced`, which are fixed at construction.
+    """
     kind: type = type(view)
     if name in ("targets", "balanced"):
         wanted = {"targets": view.targets, "balanced": view.balanced, name: value}
@@ -221,7 +224,7 @@ def change_flags(view: object, flags: Mapping[str, object]) -> Mapping[str, obje
 
 
 def _restore(view: object, before: Mapping[str, object]) -> None:
-    """Restore earlier values of options."""
+    """Undo temporary changes to a view's options; `before` is its earlier ``__dict__``."""
     now = vars(view)
     for _ in range(len(before), len(now)):
         now.popitem()  # the newest attribute, which had its default
@@ -249,7 +252,10 @@ class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
 
 
 def refuse(method: str, keywords: Iterable[str]) -> None:
-    """Raise TypeError for the first of these unsupported keywords."""
+    """Raise TypeError if a view's `method` got `keywords` that it does not support.
+
+    The message names the first one, and says what to use instead.
+    """
     for name in keywords:
         instead = f"If it is for your function, pass functools.partial(f, {name}=...)"
         if reason := _REASONS.get((method, name)):

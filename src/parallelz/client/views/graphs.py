@@ -17,7 +17,7 @@ N = TypeVar("N", bound=Hashable)
 
 
 class DirectedGraph(Protocol[N]):
-    """The part of a networkx ``DiGraph`` that is used."""
+    """What a graph of dependent tasks must offer; a networkx ``DiGraph`` qualifies."""
 
     def __iter__(self) -> Iterator[N]:
         """Iterate over the nodes."""
@@ -56,7 +56,7 @@ def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
 
 
 class HasMetadata(Protocol):
-    """The part of a result that is used."""
+    """A task's result whose `metadata` says when it ran, such as an `AsyncResult`."""
 
     @property
     def metadata(self) -> object:

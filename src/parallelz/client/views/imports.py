@@ -60,7 +60,11 @@ def recorded_imports(*, quiet: bool) -> Iterator[list[str]]:
 
 
 def _described(module: str, names: Sequence[str], frame: FrameType) -> tuple[str, str]:
-    """Return an equal import statement, and a description of it."""
+    """Rebuild the import statement that `frame` is running, so that engines can repeat it.
+
+    `names` are those after ``from module import``, if any. Return the statement with its
+    aliases, and a short text for the user, such as ``("import numpy as np", "numpy")``.
+    """
     stored = _stored_names(frame, max(len(names), 1))
     if names:
         aliases = stored if len(stored) == len(names) else names

@@ -25,7 +25,7 @@ __tracebackhide__ = is_parallelz_error
 
 
 class SubmittingView(Protocol):
-    """What this module needs of a `View`."""
+    """The members of a `View` that are needed to submit calls with its options and engines."""
 
     _connection: Connection
     _streams: Streams | None
@@ -51,7 +51,10 @@ def stream_indices(view: SubmittingView) -> Sequence[int]:
 
 
 def options_with(view: SubmittingView, streams: Streams | None) -> TaskOptions | None:
-    """Return the options for a task that may have a seed."""
+    """Return a view's options for a task, with the seed of `streams`, if any, as a tag.
+
+    The history thus records which seed the task had.
+    """
     return view._options() if streams is None else streams.recorded(view._options())
 
 

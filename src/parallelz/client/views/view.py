@@ -311,7 +311,11 @@ class View(ABC):
         return copy.copy(self).set_flags(**flags)
 
     def _with_mode(self, mode: MapMode) -> Self:
-        """Return a copy of the view whose maps behave as `mode` says."""
+        """Return a copy of the view whose maps use the settings in `mode`.
+
+        These say, for example, whether tasks get copies of their data, and whether changes to
+        the user's modules are sent.
+        """
         view = copy.copy(self)
         view._mode = mode
         return view

@@ -46,7 +46,11 @@ def close_all(
     sharing: Arena,
     tunnel: Passage | None,
 ) -> None:
-    """Deliver what was submitted, then release everything."""
+    """Close a client: deliver the tasks that it has submitted, then free its resources.
+
+    These are the sender and receiver of messages (`pump`), the thread for callbacks, the shared
+    memory (`sharing`) and the SSH tunnel. The last two are freed even after Ctrl-C.
+    """
     with contextlib.ExitStack() as rest:  # even if Ctrl-C ends the wait below
         rest.callback(exit_handler.forget, pump, is_outlived=receipts.is_outlived)
         if tunnel is not None:

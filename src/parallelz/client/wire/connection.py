@@ -439,7 +439,11 @@ class Connection:
     def prepare(
         self, function: Function, call: Call, *, is_direct: bool = False
     ) -> PreparedTask:
-        """Pickle a call in its current state, for `submit_prepared`."""
+        """Pickle a function and its arguments now, to submit them later.
+
+        `submit_prepared` takes the result. `is_direct` says that the call is for particular
+        engines.
+        """
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
             return PreparedTask(definition, Payload(simple, ()), None)
@@ -479,7 +483,10 @@ class Connection:
         return self._sharing.pack(parts) if sum(map(len, parts)) <= ITEM_BYTES_MAX else None
 
     def _with_copied_buffers(self, payload: Payload) -> Payload:
-        """Copy the buffers of a payload, if possible into shared memory."""
+        """Return pickled arguments with copies of their buffers, in shared memory if possible.
+
+        The user may then change an array before the call has been sent.
+        """
         if not payload.buffers:
             return payload
         return Payload(payload.data, self._copies.of(self._sharing.copy_in(payload.buffers)))
@@ -716,7 +723,10 @@ class Connection:
         data: bytes | SharedBuffer,
         buffers: Sequence[Buffer],
     ) -> None:
-        """Start the only task of a submission, and queue it to be sent."""
+        """Register a single task as awaited, and queue it to be sent to the controller.
+
+        `definition` is the pickled function; `data` and `buffers` are the pickled arguments.
+        """
         self._start(submission, definition)
         unsent: Unsent = SmallTask(submission, definition.digest, data)
         if isinstance(data, bytes) and (buffers or submission.engine_ids):

@@ -112,7 +112,10 @@ class Debuggers:
             self._announce_soon()
 
     def tell(self, debugged: Debugged, what: DebuggerOrder, text: str = "") -> None:
-        """Send the user's input to a debugger."""
+        """Send the user's input to the debugger of a task that has stopped on an engine.
+
+        `what` is the kind of input, and `text` is what the user has typed, if anything.
+        """
         self._send(TellDebugger(debugged.task_id, debugged.engine_id, what, text))
 
     def _announce_soon(self) -> None:

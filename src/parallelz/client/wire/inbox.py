@@ -56,7 +56,11 @@ _decode = msgspec.msgpack.Decoder(list[FromClient]).decode
 
 
 class Inbox:
-    """Handles messages, in the thread that currently receives them."""
+    """Processes the messages that a client receives, such as results, output and replies.
+
+    It stores them in `ledger`, the record of what the client waits for, and passes warnings on
+    to the user. It runs in whichever thread is receiving at the time.
+    """
 
     def __init__(
         self,
@@ -86,7 +90,11 @@ class Inbox:
         buffers: Sequence[Buffer],
         is_control: bool,  # noqa: FBT001
     ) -> None:
-        """Handle one message."""
+        """Process one received message by its type, such as a result, output or a reply.
+
+        `buffers` has its binary data. `is_control` says whether it came on the link for urgent
+        messages, and not on the one for tasks.
+        """
         match message:
             case BatchEnded():
                 self._ledger.end_batch(message, buffers)

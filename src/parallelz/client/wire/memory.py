@@ -21,7 +21,11 @@ class IdleMemory:
         self._due_s = math.inf
 
     def tick(self, now_s: float, ended_count: int) -> float:
-        """Return freed memory if that is due; return when to call this again."""
+        """Give freed memory back to the system if no task has ended for `IDLE_S` seconds.
+
+        `ended_count` is the number of tasks that have ended so far. Return the time at which to
+        call this again, on the clock of `now_s`.
+        """
         if ended_count != self._seen_count:
             self._seen_count, self._due_s = ended_count, now_s + IDLE_S
         elif now_s >= self._due_s:

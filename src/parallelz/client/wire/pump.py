@@ -100,7 +100,10 @@ class OutageNotice:
         self._due_s: float | None = math.inf  # None: it is connected; inf: no warning is due
 
     def update(self, now_s: float, *, is_there: bool) -> None:
-        """Record whether the controller is connected now."""
+        """Note whether the controller is connected, and warn once if it stays away for long.
+
+        The warning is queued when `is_there` has been false for `NOTICE_S` seconds.
+        """
         if is_there:
             self._due_s = None
         elif self._due_s is None:
@@ -203,18 +206,18 @@ class Pump:
         )
 
     def start(self) -> None:
-        """Start the background thread."""
+        """Start the thread that sends and receives messages while no other thread does so."""
         self._background.start()
 
     # -- for any thread --------------------------------------------------------------------
 
     def put(self, message: Message) -> None:
-        """Send a message after everything in `waiting`."""
+        """Queue a message for the controller, behind the submissions that are not sent yet."""
         self.waiting.append((message, ()))
         self.wake()
 
     def put_control(self, message: Message) -> None:
-        """Send a message that overtakes everything in `waiting`."""
+        """Queue an urgent message for the controller, which overtakes unsent submissions."""
         self.control_waiting.append((message, ()))
         self.wake()
 
@@ -228,7 +231,7 @@ class Pump:
         self._has_urgent = True  # last, so that a thread that checks too early checks again
 
     def wake(self) -> None:
-        """Send appended messages soon."""
+        """Wake the thread that waits on the sockets, so that it sends newly queued messages."""
         if self._is_polling:
             self._waker.wake()
 

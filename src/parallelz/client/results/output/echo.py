@@ -34,7 +34,11 @@ ONLY_COPIES_MAX = 1000
 
 
 class _Allowance:
-    """A token bucket for the lines of one stream."""
+    """Limits how many lines of the tasks' output are shown, so they cannot flood the screen.
+
+    It is a token bucket for stdout or stderr: `LINES_MAX` lines at once, and then
+    `LINES_PER_S`.
+    """
 
     def __init__(self) -> None:
         self._left, self._time_s = float(LINES_MAX), time.monotonic()
@@ -140,7 +144,7 @@ class OutputEcho:
         self._cut.setdefault(task_id, "stdout")
 
     def finish(self) -> None:
-        """Report how much was omitted, and reset for the next call."""
+        """Say how many tasks' output was left out as repeated or too long, and start afresh."""
         if self._equal:
             tasks = counted(len(self._equal), "more task")
             write_news(f"(Repeated output of {tasks} is not shown.)\n")
@@ -159,7 +163,11 @@ class OutputEcho:
 
 
 def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> None:
-    """Write the output of all tasks that have ended; see `OutputEcho`."""
+    """Print in this program what the finished tasks of these submissions have printed.
+
+    Repeated or excessive output is left out, with a note. With `has_headings`, headings say
+    where the output comes from.
+    """
     echo: OutputEcho | None = None
     for submission in submissions:
         for index, answer in submission.notable_answers():

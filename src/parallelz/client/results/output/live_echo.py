@@ -84,7 +84,7 @@ class LiveEcho:
         return lines
 
     def finish(self) -> None:
-        """Report how much was omitted."""
+        """Tell the user how much of the tasks' output and how many widgets were not shown."""
         self._echo.finish()
         if (left_out := self._widget_count - WIDGETS_COUNT_MAX) > 0:
             write_safely(

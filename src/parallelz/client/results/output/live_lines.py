@@ -25,7 +25,7 @@ class TerminalLines:
 
 
 class NotebookLines:
-    """Shows lines in a separate display below the cell."""
+    """Shows changing lines, such as progress bars, in a notebook, by updating one display."""
 
     def __init__(self) -> None:
         self._shown = ""
@@ -57,7 +57,10 @@ LiveLines = TerminalLines | NotebookLines
 
 
 def shortened(lines: Sequence[str], count_max: int) -> list[str]:
-    """Return the first lines, and a note about the others."""
+    """Return at most `count_max` lines; if some are cut, the last says "... and N more".
+
+    The limit is never above `LINES_MAX`.
+    """
     count_max = max(min(count_max, LINES_MAX), 1)
     if len(lines) <= count_max:
         return list(lines)

@@ -318,7 +318,11 @@ class Definitions:
             )
 
     def with_classes(self, definition: Definition, classes: Classes) -> Definition:
-        """Return a definition that includes the classes of the arguments of its calls."""
+        """Return a pickled function that also brings the classes that its arguments need.
+
+        Engines cannot import classes that the script defines. This way they get them once with
+        the function, and not with each call.
+        """
         if not classes:
             return definition
         by_digest = {each.digest: each for each in classes.values()}

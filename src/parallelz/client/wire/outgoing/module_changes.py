@@ -99,11 +99,12 @@ class ModuleChanges:
         return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:
-        """Return the changes that the key of a cached result must include.
+        """Return the changes to the user's modules that a cached result's key must include.
 
-        These are all that are not withheld, except those that an import has made, such as an
-        entry in a registry. A function that an import has replaced is included. The keys in
-        users' caches depend on this selection, so another one would make them miss.
+        Left out are those that are not sent because the tasks make them themselves, and those
+        that an import has made, such as an entry in a registry. A function that an import has
+        replaced is included. The keys in users' caches depend on this selection, so another one
+        would make them miss.
         """
         with module_data_notice.timed(self._snapshots.values()):
             changes = self._changes

@@ -34,10 +34,11 @@ class ModuleDataNotice:
 
     @contextmanager
     def timed(self, compared: Collection[Snapshot]) -> Iterator[dict[str, int]]:
-        """Time a block that searches these snapshots for changes; print the notice if due.
+        """Time a block that looks for changes in the user's modules, and report if it is slow.
 
-        If the block pickles changes, it puts their sizes into the yielded dict, under labels
-        such as ``lab.table``.
+        `compared` has the recorded states of those modules. Once maps have lost enough time,
+        one notice names the largest variable and a remedy. If the block pickles changes, it
+        puts their sizes into the yielded dict, under labels such as ``lab.table``.
         """
         began_s = time.monotonic()
         between_s = began_s - self._ended_s

@@ -213,7 +213,8 @@ def _follows(data: bytes | SharedBuffer, before: bytes | SharedBuffer) -> bool:
 def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
     """Remove the messages of the types `kinds` from the send queue, and return them.
 
-    This lets urgent ones overtake submissions that wait for room. The others stay in order.
+    With this, urgent ones can overtake submissions that wait for room, for example. The others
+    stay in order.
     """
     found: list[Item] = []
     staying: list[Unsent] = []

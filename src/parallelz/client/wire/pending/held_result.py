@@ -66,7 +66,10 @@ class HeldResult(Sequence[Buffer]):
 
     @property
     def is_settled(self) -> bool:
-        """Whether `payload` returns or raises without waiting."""
+        """Whether reading this result, which was left on another host, needs no more waiting.
+
+        That is so once it has been downloaded, or is known to be unavailable.
+        """
         return self.bytes is not None or bool(self.loss) or not self.key
 
     def payload(self) -> tuple[bytes, Sequence[Buffer]]:

@@ -94,7 +94,7 @@ class AwaitedTasks(Mapping[int, Submission]):
             self._maps.append(submission)
 
     def end_in_map(self, submission: Submission, count: int) -> None:
-        """Record that a map has received `count` more answers."""
+        """Count `count` tasks of a map as ended, and stop awaiting the map if none is left."""
         if count:
             self._ended_count += count
         if not submission.pending_count:
@@ -223,7 +223,11 @@ class Ledger:
                 pass  # the link handles SayHello
 
     def welcome(self, welcome: Welcome, *, is_control: bool) -> None:
-        """Record that a link is open, and which engines are present."""
+        """Record the controller's greeting, which shows that one of the two links is open.
+
+        On the control link (`is_control`), also update the known engines from the greeting's
+        list, because some may have joined or left while the client was disconnected.
+        """
         if is_control:
             present = {engine.engine_id for engine in welcome.engines}
             for engine_id in [e for e in self.engines if e not in present]:
@@ -298,7 +302,10 @@ class Ledger:
             place += count
 
     def end_all(self, reason: str) -> None:
-        """End all awaited tasks as lost."""
+        """Fail all unfinished tasks as lost, so that nobody waits for them for ever.
+
+        `reason` becomes the text of their errors.
+        """
         error = ErrorInfo("ClusterError", reason)
         for number in list(self.awaited):
             task_id = task_id_of(self.session_id, number)

@@ -89,7 +89,10 @@ class LiveTask(msgspec.Struct):
     data: list[Published] = []
 
     def take(self, message: LiveOutput) -> None:
-        """Add new output."""
+        """Add what a running task has newly printed, displayed or published to its record.
+
+        A message from an earlier attempt at the task is ignored.
+        """
         if message.run < self.run:
             return
         self.engine_id = message.engine_id

@@ -74,7 +74,10 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
         received_s: float,
         engine_uuid: str | None = None,
     ) -> Answer:
-        """Return the answer in a message."""
+        """Build the client's record of a task's outcome from the message that reports its end.
+
+        `buffers` has the result's out-of-band data, and `received_s` is when it arrived.
+        """
         return cls(
             ended.status,
             ended.engine_id,
@@ -317,7 +320,10 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return [task_id_of(session_id, number) for number in range(first, first + count)]
 
     def take(self, index: int, answer: Answer) -> None:
-        """Store an answer, unless the task already has one."""
+        """Store the result or error of the task at `index`, and notify those who watch for it.
+
+        This does nothing if the task has already ended.
+        """
         if not self.is_pending(index):
             return
         if answer.status != "ok":
@@ -341,7 +347,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self.free((index,))
 
     def take_slice(self, answer: SliceAnswer) -> None:
-        """Store the answers of pending tasks of a map."""
+        """Store the results of consecutive, successful tasks of a map, which came together."""
         indices = range(answer.first, answer.end)
         for index in [index for index in self.live or () if index in indices]:
             self._settle_live(index, answer.answer(index))
@@ -480,7 +486,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             watcher(index)
 
     def watch(self, watcher: Callable[[int], None]) -> None:
-        """Call `watcher` after each further answer, until `unwatch`."""
+        """Call `watcher` with a task's index whenever one ends from now on, until `unwatch`."""
         if self.pending_count:
             watchers = self.watchers
             if watchers is None:
