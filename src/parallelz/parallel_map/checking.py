@@ -34,7 +34,10 @@ NAMED_MAX = 3  # parts that were not compared
 
 
 class _Raised(NamedTuple):
-    """Stands for the result of a call that has failed."""
+    """Stands for the result of a call that has raised an exception of the class `name`.
+
+    With it, ``check=`` can compare a failure in the map with the outcome of a plain call.
+    """
 
     name: str
 

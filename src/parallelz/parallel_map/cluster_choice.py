@@ -26,11 +26,18 @@ HOST_RETRIES = 3  # for the items of a cached map, which its next run would repe
 
 
 class CacheMiss(Exception):
-    """Raised by a map on `ClusterChoice.no_workers` if a result is not in the cache."""
+    """Raised if a map that is tried without engines needs a result that is not in the cache.
+
+    The caller then starts real workers, and runs the map there.
+    """
 
 
 class ClusterChoice:
-    """Starts or finds the engines for one map."""
+    """Starts or finds the engines for one map; `destination` says where it is to run.
+
+    They are those of the enclosing `using` block, forks of the program, those of a cluster that
+    was kept from the last map, or those of a new cluster.
+    """
 
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
@@ -63,7 +70,11 @@ class ClusterChoice:
 
     @contextmanager
     def no_workers(self) -> Iterator[Workers]:
-        """Yield a view that finds cached results, and raises `CacheMiss` for any other."""
+        """Yield a view that finds cached results, and raises `CacheMiss` for any other.
+
+        Its cluster has a controller, but no engines. A cached map tries this first, so that it
+        submits no batch jobs if all its results are known.
+        """
         with OwnCluster({}) as own:
             own.start(has_engines=False)
             with own.connected() as client:

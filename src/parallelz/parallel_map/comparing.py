@@ -88,13 +88,20 @@ _NOTHING = _Nothing()
 
 
 def _may_be_draws(value: Value) -> bool:
-    """Return whether this may be a list of random choices, of which some repeat by chance."""
+    """Return whether a result may be a list of random choices, such as rolls of a die.
+
+    That is a list of ints, bools, strings or the like, all of one type. Some of its elements
+    are equal in two calls by chance, so if the list varies at all, none is worth comparing.
+    """
     is_alike = isinstance(value, list) and len({*map(type, value)}) == 1
     return is_alike and type(value[0]) in _DISCRETE
 
 
 def _kind_of(value: Value) -> object:
-    """Return what two values must share to be compared part by part."""
+    """Return what two values must share to be compared part by part.
+
+    That is the name of the class, or for an array, its shape and the kind of its elements.
+    """
     if _is_array(value):
         return value.shape, value.dtype.kind, value.dtype.names, _is_plain_array(value)
     return type(value).__name__  # a cached result may have a copy of the class
@@ -133,7 +140,11 @@ def _parts_of_array(array: Value) -> dict[str, Value]:
 
 
 def _parts_of_table(value: Value) -> dict[str, Value]:
-    """Return the arrays in a table or tensor, whose pickle does not show them plainly."""
+    """Split a table of pandas or polars, or a tensor, into parts that can be compared.
+
+    The parts are its columns, index or array, under keys such as ``['x']`` or ``.index``. Its
+    pickled state would not show these plainly. The dict is empty for any other value.
+    """
     kinds = {f"{k.__module__.partition('.')[0]}.{k.__name__}" for k in type(value).__mro__}
     if "pandas.DataFrame" in kinds:
         columns = {

@@ -76,7 +76,11 @@ class Destination:
 
     @cached_property
     def threaded_library(self) -> str:
-        """The library that would hang in a fork, or "". Finding it may take a fork."""
+        """The name of a library whose running threads would make it hang in a fork, or "".
+
+        If there is one, such as polars, the map's workers must be new processes. The answer is
+        cached, because finding it may take a trial fork.
+        """
         return library_with_threads()
 
 
@@ -100,7 +104,11 @@ def _warn_of_unused_destination(cluster_options: Mapping[str, Any] | None) -> No
 
 
 def _with_inner_seed(call: MapCall, block: Block | None) -> MapCall:
-    """Give a map inside a seeded task a seed, unless the user has chosen or recorded one."""
+    """Return the arguments of a map, with a derived seed if it runs inside a seeded task.
+
+    That makes the random numbers of a nested map repeatable, too. Nothing changes if `call` has
+    a seed as an option or in its tags, or if the view of its `using` block has one.
+    """
     flags = call.given_flags
     has_seed = "seed" in flags or SEED_TAG in flags.get("tags", ())
     if has_seed or (block is not None and block.workers.view.seed is not None):

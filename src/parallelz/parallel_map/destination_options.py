@@ -21,7 +21,11 @@ def is_local(options: Mapping[str, Any]) -> bool:
 
 
 def names_a_destination(options: Mapping[str, Any]) -> bool:
-    """Return whether the options choose where the workers run."""
+    """Return whether a map's cluster options say where the workers run, as ``host`` does.
+
+    ``{"engines": "slurm"}`` does so, but ``{"threads": 2}`` does not. With options of the
+    second kind, a map may run on this computer by accident, which can deserve a warning.
+    """
     config = options.get("config")
     section = config.get("Cluster") if isinstance(config, Mapping) else None
     is_configured = isinstance(section, Mapping) and "engines" in section

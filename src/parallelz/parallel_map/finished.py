@@ -128,7 +128,11 @@ def _has_prompt() -> bool:
 
 
 def _call_to_type() -> str:
-    """Return a call of `finished_results` that works with the user's imports."""
+    """Return the code that an error's note tells the user to type, to get the finished results.
+
+    It follows the user's imports: after ``import parallelz as pz``, it is
+    ``pz.finished_results()``.
+    """
     shell = running_shell()
     variables = vars(sys.modules["__main__"]) if shell is None else shell.user_ns
     for name, value in [*variables.items()]:

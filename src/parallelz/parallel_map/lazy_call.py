@@ -313,9 +313,11 @@ def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterat
 
 
 def _hand_over(value: object, workers: Workers) -> Iterator[object]:
-    """Yield one value to the user's loop, and do not blame tasks for what it writes to files.
+    """Yield one result of `imap` to the user's loop, and ignore that loop's use of files.
 
-    Warnings about the tasks' use of the program's open files are issued first.
+    Forked workers share the program's open files, which are watched in order to warn of tasks
+    that misuse them. This issues such warnings before it yields. What the body of the loop then
+    writes to these files is not blamed on tasks.
     """
     files = workers.files
     for text in files.warnings() if files else ():

@@ -25,7 +25,7 @@ class LostForks:
         self._note = ""
 
     def blame(self, library: str) -> None:
-        """Record the library that prevents forks."""
+        """Record that the threads of `library` prevent forks, so that errors can say so."""
         self._note = (
             f"The workers are not forks of your program, because {library} already runs"
             " threads, and would hang in a fork. So they lack your open files and the settings"
@@ -34,7 +34,11 @@ class LostForks:
         )
 
     def explain(self, outcomes: Iterable[object]) -> None:
-        """Add a note to each error in `outcomes` that forks might have avoided."""
+        """Add a note to each error in `outcomes` that forks might have avoided.
+
+        The note names the library whose threads have prevented forks. `outcomes` are a map's
+        results or errors; an example of such an error is a failure to pickle an open file.
+        """
         for each in outcomes if self._note else ():
             if not isinstance(each, ParallelzError):
                 continue

@@ -67,12 +67,15 @@ class RareOptions(TypedDict, total=False):
 
 
 class MapCall(NamedTuple):
-    """What `parallelz.map` has been asked to do.
+    """The arguments of one call of `parallelz.map` or `imap`, as one object to pass around.
+
+    The fields have the names and meanings of the parameters of `parallelz.map`.
 
     Attributes
     ----------
     flags
-        The options for the view. One that is None stays as the view has it.
+        The other keywords, such as ``seed`` and ``retries``, which are options of a view. One
+        that is None stays as the view has it.
     """
 
     f: Callable[..., object]
@@ -182,7 +185,11 @@ def _unknown_keyword(method: str, name: str, flags: Sequence[str]) -> TypeError:
 
 
 def default_options_text() -> str:
-    """Return the text of ``PARALLELZ_MAP_OPTIONS``; "" in a task and in its subprocesses."""
+    """Return the JSON text of ``PARALLELZ_MAP_OPTIONS``, the default cluster options of maps.
+
+    Return "" in a task and in its subprocesses, so that a nested map does not follow the
+    variable, too, and submit batch jobs of its own, for example.
+    """
     is_in_task = TASK_CLUSTER_VARIABLE in os.environ
     return "" if is_in_task else os.environ.get(MAP_OPTIONS_VARIABLE, "").strip()
 

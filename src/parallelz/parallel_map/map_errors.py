@@ -57,7 +57,12 @@ def _ask_for_longest(
     unfinished: Unfinished,
     sequences: Sequence[Sequence[object]],
 ) -> None:
-    """Add a note to `error` that names the item that has run longest, and shows its stack."""
+    """Add a note to `error` that names the item that has run longest, and shows its stack.
+
+    After Ctrl-C, this tells the user where a map was stuck. The cluster is asked through
+    `connection`. `unfinished` yields the map's tasks that have not ended, each with the indices
+    of its items in `sequences`, the inputs of the map.
+    """
     from parallelz.client.performance.stacks import request_stacks, stack_lines
 
     loads = _running_tasks(connection)
@@ -93,7 +98,11 @@ def note_longest(
 
 
 def _running_tasks(connection: Connection) -> dict[int, EngineLoad]:
-    """Return the engines that run tasks of this client, by the numbers of these tasks."""
+    """Ask the controller which of this client's tasks are running, where, and for how long.
+
+    Return the state of each such engine, by the number of its task. The dict is empty if the
+    controller does not answer quickly, so that Ctrl-C is not held up.
+    """
     request = connection.ask(lambda number: AskState(number, "overview"))
     if not connection.wait(request.is_answered, ANSWER_TIMEOUT_S):
         request.drop()

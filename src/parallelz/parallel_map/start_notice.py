@@ -12,13 +12,16 @@ MAPS_MAX = 25
 
 
 class StartNotice:
-    """Adds up the maps that took longer to start and stop their workers than to use them."""
+    """Suggests `parallelz.using` once, if many maps spend most time on starting workers.
+
+    It adds up the maps that took longer to start and stop their workers than to use them.
+    """
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all earlier maps, and whether the notice was shown."""
+        """Forget the times of earlier maps, and whether `using` has been suggested."""
         self._count = 0
         self._lost_s = self._total_s = 0.0
         self._is_given = False

@@ -48,7 +48,11 @@ class Workers(NamedTuple):
         return self.view._connection
 
     def check(self, f: Callable[..., object], sequences: Sequence[Iterable[object]]) -> None:
-        """Warn if the engines' copies of the user's modules may change a map's results."""
+        """Warn if tasks may draw equal or unrepeatable numbers from a module's generator.
+
+        Each engine has its own copy of a random generator in one of the user's modules. This
+        looks for those that the function `f` or the items in `sequences` reach through objects.
+        """
         are_forks = self.connection.definitions.heritage is not None
         self.connection.linter.check_indirect_reads(
             f, sequences, is_seeded=self.view.seed is not None, are_forks=are_forks

@@ -38,7 +38,10 @@ _CELL_BYTES = 8
 
 
 class Board:
-    """The state of each task and worker of a map. Create it before the fork.
+    """Shared memory in which forked workers report the state of a map's tasks to the program.
+
+    A result that is a single number is stored here, too, so it needs neither a pickle nor a
+    message. Create the board before the fork.
 
     Attributes
     ----------
@@ -63,13 +66,19 @@ class Board:
         }
 
     def row_of(self, worker: int) -> Any:  # noqa: ANN401 - a view of floats
-        """Return a worker's row, a writable array with the indices `TASK`, `PID` and so on."""
+        """Return the writable array in shared memory that has the status of one worker.
+
+        The program reads there which task the worker runs, since when, and in which process.
+        The indices are `TASK`, `STARTED_S`, `PID` and so on.
+        """
         return self._rows[worker * _ROW_LENGTH : (worker + 1) * _ROW_LENGTH]
 
     def copy_numbers(self, states: bytes, values: list[object]) -> None:
-        """Set ``values[task]`` for each task whose result is a number on the board.
+        """Copy the results that workers have left in shared memory as numbers to `values`.
 
-        `states` is a copy of `Board.states`, which workers may still be changing.
+        `values` is the list of results, by task. `states` has a byte for each task, which says
+        whether its result is such a number. It must be a copy of `Board.states`, because
+        workers may still be changing that.
         """
         for kind, (state, cells) in self.cells.items():
             if state in states:
@@ -80,12 +89,18 @@ class Board:
 
 
 def shared_bytes(nbytes: int) -> memoryview:
-    """Return zeros that this process shares with its later forks."""
+    """Return `nbytes` of zeroed memory that this process shares with its later forks.
+
+    Unlike with other memory, each of these processes sees what the others write there.
+    """
     return memoryview(mmap.mmap(-1, nbytes))
 
 
 def _number_codes() -> dict[type, Any]:
-    """Return the types of numbers that 8 bytes store exactly, with their `struct` codes."""
+    """Return the types of numbers that 8 bytes store exactly, with their `struct` codes.
+
+    A worker stores a result of such a type straight in shared memory, without pickling it.
+    """
     codes: dict[type, str] = {float: "d", int: "q", bool: "q"}
     if hasattr(numpy := sys.modules.get("numpy"), "float64"):
         codes |= {getattr(numpy, name): "d" for name in ("float64", "float32", "bool_")}

@@ -154,11 +154,19 @@ class Collector:
             self._is_stored[task] = self._job.board.states[task] = RECORDED
 
     def has_outcome(self, task: int) -> bool:
-        """Return whether a task has a result or a failure that cannot be lost any more."""
+        """Return whether a task has a result or a failure that cannot be lost any more.
+
+        If the worker that ran this task has died, False means that the task must count as
+        crashed.
+        """
         return bool(self._is_stored[task]) or self._job.board.states[task] >= FIRST_NUMBER
 
     def take_numbers(self) -> None:
-        """Collect the results that workers have stored on the board as plain numbers."""
+        """Add the results that are plain numbers to the collected results.
+
+        Workers leave such results in shared memory instead of pickling them, so `read` misses
+        them.
+        """
         states = bytes(self._job.board.states)
         self._job.board.copy_numbers(states, self._values)
         are_numbers = int.from_bytes(states.translate(bytes(FIRST_NUMBER).ljust(256, b"\1")))
@@ -166,7 +174,11 @@ class Collector:
         self._is_stored[:] = are_stored.to_bytes(self._count)
 
     def missing(self) -> list[int]:
-        """Return the tasks without a result or failure. Call `take_numbers` first."""
+        """Return the numbers of the tasks that have neither a result nor a failure.
+
+        Once all workers have exited, these tasks need new workers. Call `take_numbers` first,
+        or tasks whose results are plain numbers count as missing.
+        """
         if UNFINISHED not in self._is_stored:
             return []
         return [task for task, is_stored in enumerate(self._is_stored) if not is_stored]

@@ -46,7 +46,10 @@ class Dealer:
         return self._next.add(0) < self._count or any(map(_has_tasks, self._blocks))
 
     def begin_again(self, count: int) -> None:
-        """Start again with the task numbers ``range(count)``. No worker may be running."""
+        """Start again with the task numbers ``range(count)``. No worker may be running.
+
+        If all workers have died, the map uses this to deal the remaining tasks to new ones.
+        """
         self._count = count
         self._next.set(0)
         for block in self._blocks:
@@ -76,7 +79,7 @@ class Dealer:
             yield from _stolen_from(block)
 
     def close(self) -> None:
-        """Close the counters."""
+        """Close the shared counters from which workers take tasks, after the map."""
         for each in (self._next, *self._blocks):
             each.file.close()
 

@@ -53,7 +53,11 @@ class Failure(NamedTuple):
 
 
 def rebuilt(job: Job, child: Child, failed: FailedItem) -> Exception:
-    """Recreate the exception that the worker `child` has reported as `failed`."""
+    """Recreate the exception that the worker `child` has reported as `failed`.
+
+    The exception is for the user of the map `job`, and names the function, the host and the
+    worker, as an error from a cluster does.
+    """
     where = {"method": name_of(job.call.f), "host": socket.gethostname(), "pid": child.pid}
     return failed.rebuild(EngineId(child.number), **where)
 
@@ -91,7 +95,11 @@ def died(job: Job, child: Child, *, is_out_of_memory: bool, was_alone: bool) -> 
 
 
 def death_of(child: Child, cause: str = "") -> EngineError:
-    """Return the error that says how a worker has ended, and what it has written last."""
+    """Return the error that says how a worker has ended, and what it has written last.
+
+    `cause` says why it has died, such as lack of memory. By default, that is the reason for
+    which the program has killed it, or else follows from its exit code.
+    """
     assert child.exit is not None
     cause = cause or child.end_reason or cause_of(child.exit.code)
     words = quote([*map(last_text, child.output_files)])

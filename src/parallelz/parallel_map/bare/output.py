@@ -62,13 +62,17 @@ class TaskMarks:
         sys.stdout, sys.stderr = _unbuffered(1), _unbuffered(2)
 
     def end_task(self, task: int) -> None:
-        """Append the number of a finished task to each file to which the task has written."""
+        """Mark the end of a task's output in the worker's files for stdout and stderr.
+
+        The mark has the number `task`, and tells the program which task has printed the text
+        before it. A file that has not grown since its last mark gets none.
+        """
         for file, size in self._sizes.items():
             if (now := os.lseek(file, 0, os.SEEK_END)) != size:
                 self._sizes[file] = now + os.write(file, _MARK % task)
 
     def last_lines(self) -> str:
-        """Return a quotation of what the running task has written last."""
+        """Return the last lines that the running task has printed, for an error message."""
         return quote([*map(last_text, self._sizes)])
 
     def flush(self) -> None:
@@ -131,12 +135,19 @@ class WorkerStream:
 
 
 def streams_in(files: Sequence[int]) -> list[WorkerStream]:
-    """Return the readers of a worker's files for stdout and stderr."""
+    """Return two readers with which the program follows what a forked worker prints.
+
+    `files` are the descriptors of the files that capture its stdout and stderr, in this order.
+    """
     return [*map(WorkerStream, _KINDS, files)]
 
 
 class OutputRelay:
-    """In the program: shows the output of all workers of a map."""
+    """Prints what the forked workers of a map have printed, on the program's own streams.
+
+    Complete lines are written once. Lines that may still change, such as the progress bars of
+    tasks, are redrawn in place where that is possible.
+    """
 
     def __init__(self) -> None:
         self._lines = live_lines()

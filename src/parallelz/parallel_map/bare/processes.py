@@ -140,7 +140,10 @@ class Child:
                 send_signal(self.pid, number)
 
     def end(self, reason: str, now_s: float) -> None:
-        """Kill the worker. `DeadlockWatch` calls this if its task is stuck."""
+        """Kill the worker because its task is deadlocked; the task's error will quote `reason`.
+
+        `DeadlockWatch` calls this, and also passes the time `now_s`, which is not needed here.
+        """
         self.end_reason = reason
         self.signal(SIGKILL)
 
@@ -187,7 +190,10 @@ class Guard:
         self._pid, self._program_pid = 0, os.getpid()
 
     def start(self) -> None:
-        """Fork the guard."""
+        """Fork the helper that pauses or ends workers if the program is suspended or killed.
+
+        If the fork fails, the map goes on without this helper.
+        """
         its_lifeline, self._lifeline = new_pipe()
         with contextlib.closing(its_lifeline), interrupts_blocked():
             try:
@@ -211,7 +217,7 @@ class Guard:
         return 0
 
     def stop(self) -> None:
-        """Kill the guard, if it runs."""
+        """Kill the helper process that looks after the workers, when the map ends."""
         pid, self._pid = self._pid, 0
         if pid:
             with contextlib.suppress(ProcessLookupError):

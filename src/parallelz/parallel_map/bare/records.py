@@ -41,10 +41,15 @@ _STAGED_BYTES_MAX = 4 * INLINE_BYTES_MAX
 
 
 class Staging:
-    """Shared memory for the latest small results of a worker. Create it before the fork.
+    """Shared memory where a worker gathers small results, to write many to its file at once.
+
+    A write for each result would take longer than a short task. If the worker crashes, the
+    program can still read the results here. Create it before the fork.
 
     Attributes
     ----------
+    records
+        The bytes of the gathered results, each with its header.
     length
         Its only item says how many bytes of `records` are complete.
     """
@@ -55,7 +60,7 @@ class Staging:
 
 
 class RecordWriter:
-    """Appends the results and messages of a worker to its file.
+    """Appends the results and messages of a forked worker to a file, which the program reads.
 
     Only `tell` may be called from other threads.
 
@@ -63,6 +68,8 @@ class RecordWriter:
     ----------
     file
         A descriptor of the file, opened for appending.
+    staging
+        Shared memory in which small results gather, so that many are written at once.
     bell
         The writing end of a pipe. A byte in that pipe wakes the program.
     """
@@ -74,7 +81,11 @@ class RecordWriter:
         self._unannounced_bytes = 0
 
     def write_item(self, task: int, item: bytes) -> None:
-        """Append the pickle of a task's small result, to the staging area if it fits."""
+        """Pass `item`, the pickled small result of the task number `task`, to the program.
+
+        To save a write, it waits in shared memory until the next `flush`. If it does not fit
+        there, it goes to the worker's file of results at once.
+        """
         record = _HEADER.pack(ITEM, task, len(item)) + item
         start = self._staged_length[0]
         if start + len(record) > _STAGED_BYTES_MAX:
@@ -91,7 +102,11 @@ class RecordWriter:
             self._staged_length[0] = 0
 
     def write_head(self, head: bytes) -> None:
-        """Append the common start of the pickles that `write_item` is going to write."""
+        """Append the common start of the pickles that `write_item` is going to write.
+
+        `head` has what these small results share, such as their classes. It is written once, so
+        that each result need not repeat it, and the program unpickles them with it.
+        """
         self.flush()
         self._write(HEAD, 0, [head])
 
@@ -121,7 +136,10 @@ class RecordWriter:
             self.wake_program()
 
     def wake_program(self) -> None:
-        """Make the program read the file now."""
+        """Make the program read this worker's results and messages now, not at its next poll.
+
+        This writes a byte to a pipe on which the program waits.
+        """
         self._unannounced_bytes = 0
         with contextlib.suppress(OSError):  # it has enough reasons to wake, or is gone
             os.write(self._bell, b"\0")

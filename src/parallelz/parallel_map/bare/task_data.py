@@ -225,7 +225,10 @@ class _RowPlan(Sharing):
             self._members = members_of(function)
 
     def has_generators(self) -> bool:
-        """Return whether a sample of the map's items contains random generators."""
+        """Return whether a sample of the map's items contains random generators.
+
+        If so, all items are searched later, to warn of tasks that would draw the same numbers.
+        """
         copied_generators.clear()
         self._read(self._sample)
         return bool(copied_generators)
@@ -273,16 +276,21 @@ def _calls_of(rows: Iterable[Row]) -> list[Call]:
 
 
 def _carries_data(function: object) -> bool:
-    """Return whether a callable holds data that a task could change, such as an array."""
+    """Return whether a callable holds data that a task could change, such as an array.
+
+    An example is a `partial` with a list among its arguments. Each task gets its own copy of
+    such a callable, so that it does not see the changes of earlier tasks.
+    """
     return may_change(function) or any(
         type(k) is array_type() for k in data_carried_by(function)
     )
 
 
 def _unnamed_part(frames: Payload) -> Definition:
-    """Wrap a large value of a pickled function as a definition, with a random digest.
+    """Wrap `frames`, a large pickled value that a function carries, as a part of its own.
 
-    Hashing the value would take time for nothing, because forks serve only one map.
+    Such a part is usually identified by a hash of its content, so that later calls can reuse
+    it. Forks serve only one map, so this saves the time of hashing, and uses a random id.
     """
     return Definition(Digest(os.urandom(16)), FRAMES, frames)
 

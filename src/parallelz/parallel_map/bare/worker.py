@@ -84,6 +84,18 @@ class Job(NamedTuple):
     stack_file
         The descriptor of a file to which a worker writes its stack when the program asks for
         it. Debuggers also lock this file, so that only one uses the terminal at a time.
+    call
+        The arguments of the map.
+    data
+        Gives each task its function and its items.
+    resources
+        The program's open files and connections, from which the workers separate themselves.
+    board
+        Shared memory with the state of each task and worker.
+    dealer
+        Gives each task to exactly one worker.
+    streams
+        The random streams of the items, or None if the map has no seed.
     """
 
     call: MapCall
@@ -101,7 +113,11 @@ class Job(NamedTuple):
     stack_file: int
 
     def items_of(self, task: int) -> range:
-        """Return the numbers of the items of a task."""
+        """Return the indices, in the map's input, of the items in the task number `task`.
+
+        With a chunk size of 10, task 2 has ``range(20, 30)``. The last task may have fewer
+        items.
+        """
         first = task * self.chunksize
         return range(first, min(first + self.chunksize, len(self.data.columns[0])))
 
@@ -156,9 +172,10 @@ class Worker:
         self._is_forked = False
 
     def run(self, tasks: Sequence[int], variables: dict[str, str], program_pid: int) -> int:
-        """Run those of the tasks that the dealer gives this worker; return the exit status.
+        """Run tasks in this forked worker until none is left, and return its exit status.
 
-        `variables` are added to the environment. If the program `program_pid` has already
+        `tasks` are the numbers of the tasks that all workers share; each goes to one of them.
+        `variables` are added to the environment. If the parent, `program_pid`, has already
         exited, no task runs.
         """
         terminate_group_at_eof(self._own.lifeline)
@@ -209,7 +226,12 @@ class Worker:
             DrawWatch(self._after_task, self._warn).follow(self, job.program_seeds)
 
     def _disown(self) -> None:
-        """Prepare a process that a task has forked; it ends when it leaves the task."""
+        """Cut a process that a task has forked off from this worker; call it in that process.
+
+        It must not act as a second worker, so it exits when it leaves the task's function. It
+        also drops the worker's exit handlers, and gets other random numbers unless there is a
+        seed.
+        """
         self._is_forked = True
         lenders.clear()
         task_cluster.starters.clear()
@@ -312,7 +334,11 @@ class Worker:
         hints.add_hint(error)
 
     def _end_programs(self) -> None:
-        """Terminate the subprocesses that the running task has started."""
+        """Terminate the subprocesses that the running task has started.
+
+        This is for a timeout of `subprocess.run`, which kills only its direct child, often a
+        shell, and leaves the real program running.
+        """
         age_s = time.monotonic() - self._row[STARTED_S] + descendants.tick_s()
         since_s, owner = descendants.clock() - age_s, os.environ[descendants.OWNER_VARIABLE]
         family = descendants.ProcessTree().family(os.getpid(), owner, since_s)
@@ -369,7 +395,11 @@ class Worker:
 
 
 class _Caller:
-    """Calls the function of a map with the arguments of a task.
+    """Calls the function of a map with the arguments of a task, in a forked worker.
+
+    Where a task could change its function's data or its items, it gets fresh copies, so that it
+    does not affect later tasks. `job` describes the map, `chunks` runs tasks that have several
+    items, and `writer` tells the program if the copying takes much of the time.
 
     Attributes
     ----------

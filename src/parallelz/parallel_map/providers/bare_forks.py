@@ -108,9 +108,11 @@ def run(call: MapCall, worker_count: int, results: MapResults) -> None:
 
 
 def _prepare(call: MapCall, worker_count: int, stack: ExitStack) -> tuple[Job, set[int]]:
-    """Return all that a map's workers need, and the file descriptors that they inherit.
+    """Set up a map before its workers are forked, and return ``(job, descriptors)``.
 
-    The cleanup of the files that this opens is added to `stack`.
+    The job has all that the workers need, such as the function, the items and shared memory.
+    The descriptors are those of the open files that they are to inherit. The cleanup of the
+    files that this opens is added to `stack`.
     """
     with _setting_up:
         descriptors = open_descriptors() - private_descriptors()
@@ -182,7 +184,11 @@ def _is_user_here() -> bool:
 
 
 class _Run:
-    """Forks the workers of one map, collects their results, and replaces those that crash."""
+    """Forks the workers of one map, collects their results, and replaces those that crash.
+
+    `job` has the map's function, items and shared memory. `kept` are the program's file
+    descriptors that stay open in the workers.
+    """
 
     def __init__(self, job: Job, kept: set[int]) -> None:
         self._job, self._kept = job, kept
@@ -199,7 +205,11 @@ class _Run:
         self._idle_death: Exception | None = None  # of the last worker that died in no task
 
     def run(self, results: MapResults) -> None:
-        """Fork the workers, and wait until they have ended."""
+        """Fork the workers, wait until they have ended, and store the values in `results`.
+
+        After an error or Ctrl-C, stop the workers, store the results that had finished, and
+        raise.
+        """
         with ExitStack() as shown:
             try:
                 self._fork_workers()
@@ -214,7 +224,7 @@ class _Run:
                 raise
 
     def close(self) -> None:
-        """Kill the processes that are left, and close their files."""
+        """Kill the map's remaining workers and its helper process, and close their files."""
         with ExitStack() as stack:
             stack.callback(self._guard.stop)
             for child in self._children:
@@ -259,7 +269,11 @@ class _Run:
             self._fork_workers()
 
     def _wait(self) -> None:
-        """Wait for news of the workers, or for the next update of the display."""
+        """Wait until a worker wakes the program or a periodic update is due, and handle that.
+
+        This reads new results, deals with workers that have exited, and redraws the progress
+        bar when it is due. It raises a task's error, unless the map returns exceptions.
+        """
         timeout_s = self._update_s - time.monotonic()
         ending = [child for child in self._children if child.bell.closed]
         by_bell = {child.bell.fd: child for child in self._children if not child.bell.closed}

@@ -60,7 +60,10 @@ class _Idle(NamedTuple):
 
 
 class _Keeper:
-    """Holds an idle cluster between two maps, at most one. Any thread may use it."""
+    """Holds at most one idle cluster between two maps, so that the second need not start one.
+
+    Any thread may use it.
+    """
 
     def __init__(self) -> None:
         self.disown()
@@ -87,10 +90,11 @@ class _Keeper:
         return has_mapped or is_interactive()
 
     def take(self, origin: object, sizes: range) -> OwnCluster | None:
-        """Hand over the kept cluster if it fits a map; otherwise stop it and return None.
+        """Return the cluster kept from the last map, or stop it and return None if it is unfit.
 
-        It fits if its size is in `sizes`, its processes still run, and `origin` (from
-        `_origin_of`) is the same as when it started.
+        It fits if its number of engines is in `sizes`, its processes still run, and `origin` is
+        the same as when it started. `origin` is what a new cluster would inherit from the
+        program now, such as its options and ``sys.path``.
         """
         if (idle := self._swap(None)) is None:
             return None
@@ -112,7 +116,10 @@ class _Keeper:
         _stop(self._swap(_Idle(own, origin, _processes_of(own), timer)))
 
     def stop(self) -> None:
-        """Stop the cluster, if there is one."""
+        """Stop the idle cluster that was kept for the next map, if there is one.
+
+        This is called when no map has come for `IDLE_S` seconds, and when the program exits.
+        """
         _stop(self._swap(None))
 
     def _swap(self, new: _Idle | None) -> _Idle | None:
@@ -187,7 +194,8 @@ def _origin_of(options: Mapping[str, Any]) -> object:
 def _replace_engines(client: Client) -> bool:
     """Restart all engines after a map, and return whether that worked.
 
-    The map's tasks must have finished or been cancelled.
+    The next map on this cluster then sees nothing that earlier tasks have left behind. The
+    map's tasks must have finished or been cancelled.
     """
     try:
         client.shutdown(restart=True, block=True)
@@ -208,12 +216,18 @@ def _is_worker() -> bool:
 
 
 def _has_files(own: OwnCluster) -> bool:
-    """Return whether a client can still connect; somebody may have cleaned up ``/tmp``."""
+    """Return whether the connection file of an idle cluster still exists.
+
+    Somebody may have cleaned up ``/tmp`` since the last map. Then the cluster cannot be reused.
+    """
     return connection_file(own.cluster.profile_dir, own.cluster.cluster_id, "client").exists()
 
 
 def _processes_of(own: OwnCluster) -> object:
-    """Return a value that changes if the controller or the supervisor ends."""
+    """Return the state, pid and start time of a cluster's controller and engine supervisor.
+
+    If the value changes between two maps, one of them has ended, and the cluster is not reused.
+    """
     return [(each.state, each.pid, process_started(each.pid)) for each in _launchers_of(own)]
 
 
