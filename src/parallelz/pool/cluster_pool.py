@@ -115,7 +115,12 @@ class Pool(ViewPool):
 
 
 def _prepare_workers(cluster: Cluster, context: object, initializer: object) -> Heritage | None:
-    """Choose how a pool's workers start; return what they inherit, or None if not forks."""
+    """Set up a pool's cluster to fork its workers from the program, if that is possible.
+
+    Return the record of the objects that the forks inherit, such as `initializer`, which then
+    need not be pickled. Return None if the workers will be new processes. `context` is the
+    start method that the user has passed, if any.
+    """
     if may_fork(cluster, context):
         return Forks(cluster, [initializer]).heritage
     share_streams(cluster)
@@ -123,7 +128,11 @@ def _prepare_workers(cluster: Cluster, context: object, initializer: object) -> 
 
 
 def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
-    """Terminate a pool when the program exits, as multiprocessing does."""
+    """Terminate a pool when the program exits, as multiprocessing does.
+
+    `jobs` are the pool's calls, and the user gets a warning if some are unfinished. `pid` is
+    the process that has created the pool; in a fork of it, this does nothing.
+    """
     if os.getpid() != pid:
         return  # in a forked process
     is_ending = jobs.is_terminated or jobs in _finishing
@@ -164,7 +173,11 @@ def finish_workers(jobs: Jobs, *, is_of_map: bool = False) -> None:
 def _cluster_options(
     processes: SupportsIndex | None, tasks_max: int | None, given: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Check the arguments of a pool, and return those for its cluster."""
+    """Check the arguments of a pool, and return those for its cluster.
+
+    `processes` is the number of workers, `tasks_max` is ``maxtasksperchild``, and `given` are
+    the user's ``cluster_options``. Bad or conflicting values raise TypeError or ValueError.
+    """
     options = {**_DEFAULTS, **given}
     if processes is not None:
         if (count := integer_of(processes)) is None:

@@ -104,7 +104,11 @@ def share_streams(cluster: Cluster) -> None:
 
 
 def _is_beside_program(config: ClusterConfig) -> bool:
-    """Return whether the cluster is local, and this process is neither kernel nor engine."""
+    """Return whether the cluster is local, and this process is neither kernel nor engine.
+
+    Only then may its workers be forks of this process, or print straight to its streams. A
+    kernel is the process of a notebook.
+    """
     is_local = {config.cluster.engines, config.cluster.controller} <= {None, "local"}
     return is_local and not is_kernel_or_engine()
 
@@ -219,7 +223,11 @@ def _import_for_forks() -> None:
 
 
 def _run_controller(argv: Sequence[str]) -> int:
-    """Run a controller without the settings and modules of the program."""
+    """Run a controller in a new fork of the program, and return its exit status.
+
+    `argv` is its command line. The program's tracing, logging, warning filters and script
+    directory are dropped first, so that the user's settings and modules cannot disturb it.
+    """
     script_dir = os.path.dirname(os.path.abspath(sys.argv[0]))
     sys.path[:] = [each for each in sys.path if each not in ("", script_dir, os.getcwd())]
     sys.settrace(None)

@@ -48,7 +48,11 @@ def is_kernel_or_engine() -> bool:
 
 
 def _chosen_method(context: object) -> str | None:
-    """Return the start method that the program has asked for, if any."""
+    """Return the start method that the program has asked for, if any.
+
+    That is "fork", "forkserver" or "spawn", from the argument `context` or else from
+    `multiprocessing.set_start_method`. Python's own default does not count as a choice.
+    """
     if name := method_of(context):
         return name
     module = sys.modules.get("multiprocessing")
