@@ -48,7 +48,17 @@ _RANDOM_SEED_MIN = 2**48
 
 
 class Found(NamedTuple):
-    """A random generator among the values of a task."""
+    """A random generator that a task would get a copy of, as found for a warning.
+
+    Attributes
+    ----------
+    name
+        How the user's code reaches it, such as ``model.rng``.
+    generator
+        The generator, of `random`, numpy or torch.
+    source
+        The library's sampler that holds it, such as scipy's ``Sobol``, or else the generator.
+    """
 
     name: str
     generator: object
@@ -90,7 +100,7 @@ def check_values(
 
 
 def library_of(generator: object) -> str:
-    """Return ``"random"``, ``"torch"`` or ``"numpy"``."""
+    """Return the library of a random generator: ``"random"``, ``"torch"`` or ``"numpy"``."""
     for module, name in (("random", "Random"), ("torch", "Generator")):
         if isinstance(generator, getattr(sys.modules.get(module), name, ())):
             return module
@@ -264,7 +274,12 @@ def check_unseeded_in_modules(function: object, *, are_forks: bool) -> Iterator[
 
 
 def never_renewed(values: Iterable[ModuleValue], code: object) -> list[ModuleValue]:
-    """Return the random generators among `values` that `code` neither replaces nor seeds."""
+    """Return the random generators among `values` that `code` neither replaces nor seeds.
+
+    `values` are variables of modules, and `code` is a map's function, or several functions.
+    Only these generators deserve a warning, because tasks draw from them as the import left
+    them.
+    """
     generators = (each for each in values if is_copied_generator(each.value))
     return [each for each in generators if not _is_renewed(each.name, code)]
 
@@ -300,7 +315,12 @@ def _is_renewed(name: str, function: object) -> bool:
 
 
 def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of any library
-    """Return whether a generator seems to have a fixed seed."""
+    """Return whether a random generator seems to have been created with a fixed seed.
+
+    If a module creates such a generator, each engine that imports it draws the same numbers.
+    This is a guess: from the size of the seed for numpy and torch, and from the source for
+    `random`.
+    """
     if library_of(generator) == "random":
         return not _is_made_without_seed(generator)
     if library_of(generator) == "torch":  # a new one has a fixed seed; `seed()` draws 64 bits
@@ -326,7 +346,10 @@ def _is_made_without_seed(generator: object) -> bool:
 
 
 def _unseeded_names(module: ModuleType) -> set[str]:
-    """Return the names to which a module assigns ``Random()``, without those that it seeds."""
+    """Return the variables in which a module's source creates a `random.Random` without a seed.
+
+    ``rng = random.Random()`` gives "rng", unless the module also calls ``rng.seed(...)``.
+    """
     lines = linecache.getlines(getattr(module, "__file__", None) or "", vars(module))
     unseeded: set[str] = set()
     seeded: set[str] = set()

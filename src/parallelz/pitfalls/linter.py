@@ -160,7 +160,12 @@ class Linter:
         is_seeded: bool,
         are_forks: bool,
     ) -> None:
-        """Warn about modules' random generators that a map reaches through its objects."""
+        """Warn about modules' random generators that a map reaches through its objects.
+
+        An example is a generator that a method of an item in `sequences` uses. Each worker has
+        a copy, so all may draw the same numbers. `is_seeded` says whether the map has a seed,
+        and `are_forks` whether its workers are forks of the program.
+        """
         if not user_modules.current().sources:
             return
         from parallelz.pitfalls import indirect_reads  # many programs have no modules
@@ -232,9 +237,11 @@ class Linter:
         return ReusedModules()
 
     def is_outdated(self, definition: Definition, mode: MapMode) -> bool:
-        """Return whether a function needs `check_function` again before it is called in `mode`.
+        """Return whether a pickled function must be checked for pitfalls again before a call.
 
-        That is mainly so if a module's variable that it reads has changed. Any thread may ask.
+        That is so if a module's variable that it reads has changed. It is also so if its last
+        check was for a map that sends such changes to engines, and this call's `mode` does not.
+        Any thread may ask.
         """
         if definition.digest in self._with_changes:
             return not mode.module_changes
@@ -274,7 +281,11 @@ class Linter:
         _warn(findings_of(self._generators.check, name, calls, copies_count, function))
 
     def forget_calls(self) -> None:
-        """Forget the random generators sent so far; the user may repeat cancelled calls."""
+        """Forget which random generators were sent to tasks, after calls have been cancelled.
+
+        Otherwise a user who repeats these calls would get a false warning that two tasks have
+        the same generator.
+        """
         self._generators = SentGenerators()
 
     def check_engines(self, warn: Callable[[CorrectnessWarning], object] | None = None) -> None:
@@ -324,7 +335,11 @@ def check_results(function: object, results: Iterable[object]) -> None:
 
 
 def seeded_by_program() -> Sequence[str]:
-    """Return the modules whose global random generator the program has seeded."""
+    """Return the modules whose global random generator the program has seeded.
+
+    An example is "random" after ``random.seed(1)``. Workers do not follow such a seed, so they
+    warn if a task draws from one of these generators.
+    """
     return findings_of(program_seeds.seeded_modules)
 
 

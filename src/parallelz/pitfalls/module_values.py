@@ -41,7 +41,20 @@ WATCHED_LENGTH_MAX = 100  # of a container whose items each call compares
 
 
 class Watch(NamedTuple):
-    """Notices a change of a module's variable, without keeping large data alive."""
+    """Notices a change of a module's variable, without keeping large data alive.
+
+    After such a change, a function that reads the variable is checked again, because engines
+    still have the old value.
+
+    Attributes
+    ----------
+    module, name
+        The names of the module and of the variable.
+    mark
+        What to compare: a simple value itself, or the id of an object or those of its items.
+    cell_count
+        How many notebook cells had run. Any later cell may have changed an object in place.
+    """
 
     module: str
     name: str
@@ -66,12 +79,16 @@ def _mark_of(value: Any) -> object:  # noqa: ANN401 - any object
 
 
 class ModuleVariables:
-    """Checks the variables of modules that the functions of one client read.
+    """Warns if a client's functions read variables of modules that the program has changed.
+
+    Engines import the modules themselves, so they do not see ``config.N = 5``. `names` records
+    what the client has set or run on engines, which may have made the same change there.
 
     Attributes
     ----------
     watches
-        For each definition, those that are cheap enough to check before each call.
+        By the digest of a pickled function: objects that quickly tell, before each call,
+        whether a variable that it reads has changed.
     """
 
     def __init__(self, names: EngineNames) -> None:
@@ -168,7 +185,11 @@ def _literals_of(module: Node) -> dict[str, object]:
 
 
 def _importing(value: ModuleValue) -> list[str]:
-    """Return the modules that engines import to read this value; none if it is sent."""
+    """Return the user's modules that engines import in order to read a module's variable.
+
+    These are its own module and those of the functions that read it, except the script and
+    modules that are pickled by value. If there is none, engines get the program's value.
+    """
     modules = {value.module, *value.readers}
     return sorted(
         each for each in modules if each not in MAIN_MODULES and not goes_by_value(each)

@@ -23,7 +23,11 @@ from parallelz.serialize.setups.engine_names import (
 
 
 class NameConflicts:
-    """Compares the names that a client has set on engines with those that functions read."""
+    """Warns if a global variable that tasks read has different values here and on engines.
+
+    That happens if the program assigns a name again after pushing it, or if an engine joins
+    after the push. `names` records what the client has set on engines.
+    """
 
     def __init__(self, names: EngineNames) -> None:
         self._names = names
@@ -33,7 +37,11 @@ class NameConflicts:
         self._checked_engines: object = None
 
     def check_pickled(self, pickled: PickledFunction) -> Iterator[str]:
-        """Yield warnings if a shipped function reads a global that differs on engines."""
+        """Yield warnings if a shipped function reads a global that differs on engines.
+
+        `pickled` has the function and the names of its globals. A value that the client has
+        pushed wins on an engine, even if the program has assigned another one since.
+        """
         function, names, _, _ = pickled
         if home_of(function) not in MAIN_HOMES:
             return
@@ -49,7 +57,11 @@ class NameConflicts:
         return self._checked_engines is not self._names.engines()
 
     def check_engines(self) -> Iterator[str]:
-        """Yield warnings about names that new engines lack, each once."""
+        """Yield a warning for each variable that was set on engines before a new one joined.
+
+        Tasks on the new engine would silently use a different value. Each warning comes only
+        once.
+        """
         self._checked_engines = self._names.engines()
         return self._lacking([name for name, *_ in self._names.settings()])
 

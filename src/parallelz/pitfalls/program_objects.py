@@ -35,7 +35,17 @@ _READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile
 
 
 class _Use(NamedTuple):
-    """A variable that a user's function gets from outside, with the facts about its code."""
+    """A variable that a map's function gets from outside, such as a global list or open file.
+
+    Checks use it to warn if the function changes or reads what is only a copy in a worker.
+
+    Attributes
+    ----------
+    name, value
+        The variable's name in the code, such as ``results`` or ``self.log``, and its value.
+    facts
+        The names that the function's bytecode reads, assigns and changes.
+    """
 
     name: str
     value: Any
@@ -60,7 +70,11 @@ class _Use(NamedTuple):
 
 
 def _bound_by(function: object) -> list[_Use]:
-    """Return the arguments that a `partial` binds, or the attributes that a method uses."""
+    """Return the arguments that a `partial` binds, or the attributes that a method uses.
+
+    Each comes with its name, its value and what the code does with names. Workers get copies of
+    these values, so they are checked for the same mistakes as the function's globals.
+    """
     if type(function) is partial and type(function.func) is FunctionType:
         code = function.func.__code__
         bound = dict(zip(code.co_varnames, function.args, strict=False)) | function.keywords

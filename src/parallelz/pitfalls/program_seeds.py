@@ -18,7 +18,10 @@ from parallelz.system.python import numpy_seed
 
 
 def seeded_modules() -> Iterator[str]:
-    """Yield the names of the modules whose generator has a seed."""
+    """Yield "numpy.random" and "random" if the program has seeded their global generators.
+
+    Workers do not follow a seed such as ``random.seed(1)``, so they warn if a task draws there.
+    """
     if (module := sys.modules.get("numpy.random")) and numpy_seed.is_seeded(module):
         yield "numpy.random"
     # `random` keeps no trace of a seed, so only the source tells.
@@ -32,7 +35,10 @@ def seeded_modules() -> Iterator[str]:
 
 
 def _sources() -> Iterator[tuple[str, str]]:
-    """Yield the name of each module of the user, with its text or each of its cells."""
+    """Yield ``(module name, source)`` for the script, each notebook cell and each own module.
+
+    These texts are searched for calls of ``random.seed``, which leave no other trace.
+    """
     file = getattr(sys.modules["__main__"], "__file__", None)
     yield "__main__", "\n".join(linecache.getlines(file) if file else sys.orig_argv)
     if (shell := running_shell()) is not None:

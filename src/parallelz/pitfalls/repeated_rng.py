@@ -36,7 +36,10 @@ class SentGenerators:
         copies_count: int = 1,
         function: object = None,
     ) -> Iterator[str]:
-        """Yield a warning if these calls repeat a generator.
+        """Yield a warning if several tasks get one random generator in the same state.
+
+        They would all draw the same numbers. `calls` has the arguments of new calls of the
+        function called `function_name`. The generators of earlier calls count, too.
 
         Parameters
         ----------
@@ -80,12 +83,20 @@ class SentGenerators:
 
 
 def _anchor_of(generator: Any) -> object:  # noqa: ANN401 - of any library
-    """Return an object that lives as long as a generator, and allows weak references."""
+    """Return the key under which to remember a random generator without keeping it alive.
+
+    That is usually the generator itself. Those of numpy allow no weak references, so their lock
+    stands for them, which lives just as long.
+    """
     return generator._bit_generator.lock if library_of(generator) == "numpy" else generator
 
 
 def _state_of(found: Found) -> object:
-    """Return the state that changes when a generator, or its sampler, draws numbers."""
+    """Return the pickled state of a random generator, or None if it cannot be read.
+
+    If two calls send a generator in equal states, their tasks draw the same numbers. If it
+    belongs to a sampler, such as scipy's ``Sobol``, that one's count of draws is included.
+    """
     generator: Any = found.generator
     try:
         if (library := library_of(generator)) == "random":

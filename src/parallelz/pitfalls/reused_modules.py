@@ -23,7 +23,11 @@ _READING_VARIABLES = frozenset(["environ", "getenv"])
 
 
 class ReusedModules:
-    """The user's modules that the initializers of a client's pools have set up."""
+    """Warns if a second pool on the same engines may use data that the first has left there.
+
+    Engines import a module only once, so it may still cache what it has loaded for an earlier
+    initializer. This remembers which initializer has last set up each of the user's modules.
+    """
 
     def __init__(self) -> None:
         self._states: dict[str, Digest] = {}  # by module: that of its latest initializer
@@ -63,9 +67,11 @@ def _home_of(code: object) -> str:
 
 
 def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
-    """Return the user's modules that mention an environment variable that `functions` mention.
+    """Return the user's modules that may read environment variables that `functions` set.
 
-    Any string in upper case counts as such a variable. If there is none, return all modules.
+    `functions` are a pool's initializer and its helpers. Any upper-case string in their code
+    counts as a variable's name, and a module counts if its source has that name. If there is no
+    such string, return all of the user's modules.
     """
     own = (each for each in functions if user_modules.is_own(each.__module__))
     names = [text for each in own for text in facts_of(each.__code__).texts if text.isupper()]
@@ -77,7 +83,12 @@ def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
 
 
 def _words_set_by(function: FunctionType) -> set[str]:
-    """Return the variables and attributes that a function may set, also through methods."""
+    """Return the variables and attributes that a function may set, also through methods.
+
+    `function` belongs to a pool's initializer. A module that caches something derived from
+    these names may give stale results in a later pool. For a library's function, the set is
+    empty.
+    """
     if not user_modules.is_own(function.__module__):
         return set()
     facts, names = facts_of(function.__code__), function.__globals__
@@ -123,7 +134,11 @@ def _keeps_results(module: str, words: set[str], undone: set[FunctionType]) -> b
 
 
 def _assigns(function: FunctionType) -> bool:
-    """Return whether a function may keep something in a global or in an attribute."""
+    """Return whether a function may keep something in a global or in an attribute.
+
+    An example is ``if model is None: model = load()``. Such a value stays on an engine, and may
+    be stale in the next pool. This is a guess from the function's bytecode.
+    """
     facts, names = facts_of(function.__code__), function.__globals__
     changed = [name for name in facts.changed if type(names.get(name)) is not ModuleType]
     attributes = facts.bound_attributes | facts.changed_attributes

@@ -27,7 +27,10 @@ _ORDERLESS = frozenset(["len", "sorted", "isin", "add", "discard", "remove"])
 
 
 def are_hashes_random() -> bool:
-    """Return whether strings have other hashes in the next run of this program."""
+    """Return whether strings have other hashes in the next run of this program.
+
+    If so, the order of a set of strings changes, too, and seeded results may not repeat.
+    """
     # Not `os.environ`, because many scripts set the variable themselves, which is too late.
     seed = descendants.variables_of(os.getpid()).get("PYTHONHASHSEED", "")
     is_fixed = seed.isdecimal() and not sys.flags.ignore_environment
@@ -70,7 +73,10 @@ def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()
 
 
 def _holds_set(value: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether a value or all its items are sets, of other things than numbers."""
+    """Return whether a value or all its items are sets, of other things than numbers.
+
+    The order of such a set may change from run to run, whereas that of numbers does not.
+    """
     sets = [value] if type(value) in (set, frozenset) else items_of(value)
     return {*map(type, sets)} <= {set, frozenset} and not all(map(_is_numeric, sets))
 

@@ -27,7 +27,10 @@ _SETTING_VARIABLES = frozenset(["putenv", "unsetenv", "load_dotenv"])
 
 
 def _code_of(function: object) -> list[object]:
-    """Return a callable, its helpers, and the functions of libraries that these name."""
+    """Return a callable, its helpers, and the functions of libraries that these name.
+
+    They are searched for signs that it changes the working directory or the environment.
+    """
     return [*walk(function, inside=lambda code: [*sent_with(code), *helpers_of(code)])]
 
 
@@ -71,7 +74,11 @@ def _directory() -> str:
 
 
 class Surroundings:
-    """The program's working directory and environment variables, as engines last got them."""
+    """Warns if the program changes its working directory or environment, as engines do not.
+
+    It remembers both, and compares them when a function is sent. After ``os.chdir``, for
+    example, a task would open other files than the user expects.
+    """
 
     def __init__(self) -> None:
         self._directory = _directory()

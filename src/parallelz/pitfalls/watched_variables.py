@@ -30,7 +30,11 @@ _NAMING_ALL = ("__init__", "__repr__", "__eq__")  # attributes, whether tasks re
 
 
 class WatchedVariables:
-    """The variables of the program that a function reads, and the values that they had."""
+    """Notices if a map's input iterator changes a variable that the map's `function` reads.
+
+    A plain loop would see the new value for each item, but tasks do not, so the user needs a
+    warning. This records the values when it is created, and `check` compares them later.
+    """
 
     def __init__(self, function: object) -> None:
         self._watched: list[tuple[str, Callable[[], object], frozenset[str], object]] = []
@@ -83,12 +87,19 @@ class WatchedVariables:
         self._watched.append((name, read, words, _contents(read(), words)))
 
     def check_first(self, item: object) -> Iterator[str]:
-        """Warn of variables changed by the first item; then watch what its methods read."""
+        """Yield a warning if reading a map's first `item` changed a variable that tasks read.
+
+        From then on, also watch the variables that the methods of this item read.
+        """
         yield from self.check()
         self._add(item, is_item=True)
 
     def check(self) -> Iterator[str]:
-        """Yield a warning if a watched variable has changed, unless one was yielded earlier."""
+        """Yield a warning if reading a map's input has changed a variable that tasks read.
+
+        Unlike a plain loop, tasks do not follow such a change. A map gets at most one such
+        warning.
+        """
         for name, read, words, before in () if self._has_warned else self._watched:
             if _contents(read(), words) != before:
                 self._has_warned = True
@@ -112,11 +123,12 @@ def _strings_in(code: CodeType) -> Iterator[str]:
 
 
 def _contents(value: object, words: frozenset[str]) -> list[object]:
-    """Return a list that stays equal while the parts of a value that code reads do.
+    """Return a fingerprint of a variable's value, to notice later whether it has changed.
 
-    `words` are the names and strings in that code. If they include some attributes of an
-    object, or some keys of a dictionary, only these count. So an iterator may keep its progress
-    beside the parameters of the function.
+    It covers the parts that a map's function may read. `words` are the names and strings in
+    that function's code. If they include some attributes of an object, or some keys of a
+    dictionary, only these count. So an iterator may keep its progress beside the parameters of
+    the function.
     """
     reader, bytes_left = StateReader(), COMPARED_BYTES_MAX
     found: list[object] = []
