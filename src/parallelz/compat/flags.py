@@ -106,7 +106,11 @@ class Translated(NamedTuple):
     directories: dict[str, str]
 
     def enter_directories(self) -> None:
-        """Do what ``--ipython-dir`` and ``--work-dir`` ask for, or raise ClusterError."""
+        """Apply two flags of ipyparallel's commands to this process, if they were given.
+
+        ``--ipython-dir`` sets ``IPYTHONDIR``, where profiles are kept. ``--work-dir`` changes
+        the working directory, and raises ClusterError if that fails.
+        """
         if directory := self.directories.get("--ipython-dir"):
             os.environ["IPYTHONDIR"] = os.path.abspath(os.path.expanduser(directory))
         if directory := self.directories.get("--work-dir"):

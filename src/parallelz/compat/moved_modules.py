@@ -163,7 +163,10 @@ class _Importer:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of an old module, or None."""
+        """Return a spec if `fullname` is a module path of an earlier release; otherwise None.
+
+        Python's import system calls this, so old imports and stored pickles keep working.
+        """
         package, _, old = fullname.partition(".")
         if package != _PACKAGE or old not in MOVED:
             return None
@@ -171,7 +174,7 @@ class _Importer:
         return ModuleSpec(fullname, _Importer(), is_package=is_package)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """Return an empty module."""
+        """Return an empty module for an old path, which `exec_module` links to the new one."""
         return _OldModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
@@ -180,7 +183,10 @@ class _Importer:
 
 
 def install() -> None:
-    """Make the old paths and names importable."""
+    """Add the import hooks that keep the module paths and names of earlier releases working.
+
+    Old programs and stored pickles need them. `MOVED` says where each name is today.
+    """
     sys.meta_path.append(_Importer())
     owners = {old.partition(":")[0] if ":" in old else old.rpartition(".")[0] for old in MOVED}
     for name in map(_full_name, owners - MOVED.keys()):

@@ -25,16 +25,19 @@ class _Importer:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a module of ipyparallel that we have, or None."""
+        """Return a spec for ``ipyparallel.x`` if ``parallelz.x`` can serve it, or else None."""
         if not _is_theirs(fullname) or importlib.util.find_spec(_our_name(fullname)) is None:
             return None
         return ModuleSpec(fullname, self)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Let Python create a placeholder."""
+        """Let Python create an empty module, which `exec_module` replaces with ours."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Replace the placeholder. An import returns what it then finds in `sys.modules`."""
+        """Put ``parallelz.x`` into `sys.modules` in place of the empty ``ipyparallel.x``.
+
+        An import returns what it finds there afterwards, so the program gets our module itself.
+        """
         sys.modules[module.__name__] = importlib.import_module(_our_name(module.__name__))
 
 
