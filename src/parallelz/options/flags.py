@@ -51,7 +51,11 @@ def _add_flag(parser: Parser, field: OptionField) -> None:
 
 
 def refusing(parse: Callable[[str], T]) -> Callable[[str], T]:
-    """Wrap `parse` for argparse, which shows no other errors than its own."""
+    """Wrap the converter of a flag's value, so that argparse reports its errors to the user.
+
+    A ClusterError from `parse` becomes an `argparse.ArgumentTypeError`. That gives a usage
+    message with the error's text, instead of a traceback.
+    """
 
     def parsed(text: str) -> T:
         try:

@@ -80,13 +80,18 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def bytes_max(self) -> int | None:
-        """The size limit in bytes, for a history that has had no other; None: no limit."""
+        """The history's size limit in bytes, with "auto" read as 1 GB; None means no limit.
+
+        For a history that has had a limit before, call `following` first.
+        """
         return DEFAULT_BYTES_MAX if self.max_bytes == "auto" else self.max_bytes
 
     def following(self, earlier_bytes_max: int | None) -> HistoryOptions:
-        """Return the options for a history that had this size limit; None: no limit.
+        """Return these options for reopening a history whose limit was `earlier_bytes_max`.
 
-        Only a user lowers the limit of a history, so that a default never deletes results.
+        If the user has set no ``max_bytes``, the limit becomes the higher of the earlier one
+        and the default, so that a default never deletes results. None means that there was no
+        limit.
         """
         if self.max_bytes != "auto":
             return self
@@ -95,7 +100,7 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_limits(self) -> bool:
-        """Whether anything is ever deleted."""
+        """Whether the history has a limit of age, count or size, and so deletes old data."""
         return (self.max_age_s, self.max_count, self.max_bytes) != (None, None, None)
 
 
@@ -146,7 +151,11 @@ def to_store(text: str) -> str:
 
 
 def conninfo_of(store: str) -> str:
-    """Return the address for libpq; "" if its own variables and files have it."""
+    """Return the connection string for the PostgreSQL database that the option `store` names.
+
+    A URL is returned as it is. For "postgresql", it comes from ``PARALLELZ_DATABASE_URL``. If
+    that is unset, it is "", and libpq uses its own settings, such as ``PGHOST``.
+    """
     return os.environ.get(DATABASE_VARIABLE, "") if store == POSTGRESQL else store
 
 
@@ -157,7 +166,10 @@ def _has_password(url: str) -> bool:
 
 
 def check_conninfo(conninfo: str) -> None:
-    """Raise ClusterError if the address is invalid. The message never contains a password."""
+    """Raise ClusterError if a PostgreSQL URL or connection string is malformed.
+
+    The message never contains a password, whereas the error of a connection might show one.
+    """
     # Not at the top: psycopg is slow to import, seldom needed and may be missing.
     import psycopg
     from psycopg.conninfo import conninfo_to_dict

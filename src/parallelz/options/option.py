@@ -82,7 +82,11 @@ class Option(NamedTuple):
 
 
 class OptionField(NamedTuple):
-    """An option together with the name, type and default of its field."""
+    """One option that users can set, with the name, type and default of its struct field.
+
+    `option` has the rest of its declaration, such as its help text and its converter. Flags,
+    keywords of `Cluster` and the documentation are all derived from this.
+    """
 
     name: str
     type: object
@@ -91,12 +95,15 @@ class OptionField(NamedTuple):
 
     @property
     def argument(self) -> str:
-        """Its name as an argument of functions, and in what `argparse` returns."""
+        """The option's name as a keyword, such as ``history_max_count``, and in `argparse`."""
         return self.option.keyword or self.name
 
     @property
     def given_type(self) -> object:
-        """The type of what a user may give."""
+        """The type that a user may pass for this option; it may be wider than the stored one.
+
+        For example, a size may be given as ``"2GB"``, but is stored as an int.
+        """
         return self.option.accepts or self.type
 
     @property
@@ -108,14 +115,14 @@ class OptionField(NamedTuple):
 
     @property
     def written_default(self) -> object:
-        """The default as a user would write it."""
+        """The option's default as a user would write it, such as ``"1GB"`` for 10**9 bytes."""
         if self.option.convert in (to_size, to_allowance) and isinstance(self.default, int):
             return size_text(self.default).replace(" ", "")
         return list(self.default) if isinstance(self.default, tuple) else self.default
 
     @property
     def shown_default(self) -> str:
-        """The default in words."""
+        """The option's default as ``--help`` shows it, such as "yes", "0.5" or "no limit"."""
         if self.option.default_means:
             return self.option.default_means
         match self.written_default:
@@ -128,7 +135,11 @@ class OptionField(NamedTuple):
 
     @property
     def sentence(self) -> str:
-        """Its meaning, and that of its default, for places that show the default as well."""
+        """The option's help text as a sentence, followed by what a special default means.
+
+        An example is "Delete old tasks. None: no limit." It is for places that show the raw
+        default.
+        """
         text = f"{self.option.text[0].upper()}{self.option.text[1:]}."
         meaning = self.option.default_means
         return f"{text} {self.default!r}: {meaning}." if meaning else text
@@ -167,12 +178,13 @@ def options_of(struct: type[msgspec.Struct]) -> Mapping[str, OptionField]:
 
 
 def changed(options: T, arguments: Mapping[str, object]) -> T:
-    """Return a copy of the options with the values that the arguments give.
+    """Return a copy of a struct of options, with the values that the user has passed.
 
     Parameters
     ----------
     arguments
-        By `OptionField.argument`. None means not given; other names are ignored.
+        The user's keywords or parsed flags, such as ``{"history_max_count": "5"}``. Each value
+        is checked and converted. None means not given, and unknown names are ignored.
 
     Raises
     ------
@@ -208,18 +220,19 @@ def as_flags(**values: object) -> list[str]:
 
 
 def as_variables(options: msgspec.Struct) -> dict[str, str]:
-    """Return the environment variables that hand private options to a process."""
+    """Return the environment variables that hand private options to a process.
+
+    Such options may hold secrets, and all users of a host could read them on a command line.
+    """
     text = to_json(options, private=True)
     return {} if text == "{}" else {PRIVATE_VARIABLE: text}
 
 
 def from_arguments(text: str, options_type: type[T]) -> T:
-    """Return the options of this process, and keep private ones from its children.
+    """Return the options that the launcher has handed to this process, as an `options_type`.
 
-    Parameters
-    ----------
-    text
-        The value of ``--options``.
+    `text` is the JSON value of ``--options``. Options that may hold secrets come in an
+    environment variable instead. This removes that variable, so that subprocesses lack it.
     """
     told = json.loads(text) | json.loads(os.environ.pop(PRIVATE_VARIABLE, "{}"))
     return from_json(json.dumps(told), options_type)
@@ -245,7 +258,10 @@ def to_json(options: msgspec.Struct, *, private: bool | None = None) -> str:
 
 
 def from_json(text: str, options_type: type[T]) -> T:
-    """Return the options that `to_json` wrote."""
+    """Return a struct of `options_type` from the JSON object that `to_json` has written.
+
+    The options that `text` does not mention keep their defaults.
+    """
     changes = msgspec.json.decode(text)
     return options_type(
         **{

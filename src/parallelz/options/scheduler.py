@@ -14,11 +14,14 @@ SCHEME_NAMES = ("leastload", "lru", "plainrandom", "twobin", "weighted", "pure")
 
 
 class UnknownScheme(ClusterError):
-    """There is no scheme with this name."""
+    """Raised if the option ``scheme`` names no known rule for choosing a task's engine."""
 
 
 def to_built_in_scheme(name: str) -> str:
-    """Return the name of a built-in scheme unchanged, or raise UnknownScheme."""
+    """Return the name of a built-in scheme unchanged, or raise UnknownScheme.
+
+    A scheme is the scheduler's rule for choosing the engine of a task, such as "leastload".
+    """
     if name not in SCHEME_NAMES:
         raise UnknownScheme(f"there is no scheme {name!r}; {nearest(str(name), SCHEME_NAMES)}")
     return name

@@ -45,7 +45,11 @@ def nearest(name: str, known: Collection[str]) -> str:
 
 
 def suggesting_with(advise: Callable[[str], str]) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Return `suggesting` with a function that has better advice for some names, or ""."""
+    """Return a decorator that adds a hint to a function's TypeError for an unknown keyword.
+
+    ``advise(keyword)`` returns the hint, such as today's name for a renamed argument. If it
+    returns "", the hint names the most similar parameter.
+    """
     return lambda function: suggesting(function, advise)
 
 
@@ -105,7 +109,10 @@ def signal_name(value: str | SupportsIndex) -> str:
 
 
 def signal_number(name: str) -> int:
-    """Return the number of a signal on this system, or 0, which does nothing."""
+    """Return this system's number for a signal's name, such as "SIGUSR1", or for its digits.
+
+    Return 0 if this system lacks the signal; sending 0 to a process has no effect.
+    """
     number = int(name) if name.isdecimal() else int(NUMBERS.get(name, 0))
     return number if _is_signal(number) else 0
 
@@ -115,7 +122,10 @@ def _is_signal(number: int) -> bool:
 
 
 def named(name: str, convert: Callable[[Any], T], given: object) -> T:
-    """Convert the value of an argument; errors start with its name."""
+    """Return ``convert(given)``, and put the argument's `name` in front of a ClusterError.
+
+    The user then sees which argument is wrong, as in "n: must be a whole number".
+    """
     try:
         return convert(given)
     except ClusterError as error:
@@ -123,7 +133,7 @@ def named(name: str, convert: Callable[[Any], T], given: object) -> T:
 
 
 def to_count(value: Countable) -> int:
-    """Convert a count of at least one.
+    """Return the user's value for an option as an int of 1 or more; it may be a string.
 
     Raises
     ------
@@ -134,7 +144,7 @@ def to_count(value: Countable) -> int:
 
 
 def to_count_or_0(value: Countable) -> int:
-    """Convert a count that may be zero."""
+    """Return the user's value for an option as an int of 0 or more, or raise ClusterError."""
     return _whole(value, 0, "a whole number, 0 or more")
 
 
@@ -144,7 +154,7 @@ def to_port(value: Countable) -> int:
 
 
 def to_seconds(value: Measurable) -> float:
-    """Convert a number of seconds greater than zero."""
+    """Return the user's value as a finite number of seconds above 0, or raise ClusterError."""
     number = _number(value)
     if not 0 < number < math.inf:
         raise ClusterError(f"must be a number more than 0, not {value!r}")
@@ -152,7 +162,7 @@ def to_seconds(value: Measurable) -> float:
 
 
 def to_grace(value: Measurable) -> float:
-    """Convert a number of seconds that may be zero."""
+    """Return the user's value as seconds, finite and 0 or more, or raise ClusterError."""
     number = _number(value)
     if not 0 <= number < math.inf:
         raise ClusterError(f"must be a number from 0 on, not {value!r}")
@@ -160,7 +170,7 @@ def to_grace(value: Measurable) -> float:
 
 
 def to_period(value: Measurable) -> float:
-    """Convert a number of seconds of at least a millisecond."""
+    """Return the user's value as seconds from 0.001 to a million, or raise ClusterError."""
     number = _number(value)
     if not 0.001 <= number <= 1e6:
         raise ClusterError(f"must be 0.001 to 1000000 seconds, not {value!r}")
@@ -168,7 +178,10 @@ def to_period(value: Measurable) -> float:
 
 
 def to_gpu_share(value: Measurable) -> float:
-    """Convert a whole number of GPUs, or a fraction of one."""
+    """Return the user's value as a number of GPUs, or raise ClusterError.
+
+    It must be a whole number, or a fraction from 0.01 to 1 for engines that share one GPU.
+    """
     number = _number(value)
     if not (0.01 <= number < 1 or (number >= 0 and number.is_integer())):
         raise ClusterError(
@@ -193,7 +206,7 @@ def to_text(value: object) -> str:
 
 
 def to_path(value: str | os.PathLike[str]) -> str:
-    """Convert a path."""
+    """Return the user's string or path object as a plain string, or raise ClusterError."""
     if not isinstance(value, str | os.PathLike):
         raise ClusterError(f"must be a path, not {value!r}")
     return to_text(os.fspath(value))
@@ -223,7 +236,11 @@ def to_size(size: int | str) -> int:
 
 
 def to_process_size(size: int | str) -> int:
-    """Convert a size of memory in which a process must fit; see `to_size`."""
+    """Return the bytes in a process's memory size, such as ``"2GB"``, or raise ClusterError.
+
+    Less than 1 MB is refused, because no process fits, and the user has probably left out the
+    unit.
+    """
     if (count := to_size(size)) < 10**6:
         raise ClusterError(
             f"no process fits into {count:,} bytes: give a unit, as in 500MB, 2GB or 2GiB"
@@ -232,7 +249,7 @@ def to_process_size(size: int | str) -> int:
 
 
 def to_allowance(size: int | str) -> int:
-    """Convert a size of memory that may be zero; see `to_size`."""
+    """Return the bytes in a size such as ``"500MB"``, or raise ClusterError; 0 is allowed."""
     return 0 if str(size).strip() == "0" else to_size(size)
 
 
