@@ -28,7 +28,11 @@ _COMPUTED_KEY = ("", "")  # stands for ``a[k] = ...`` in `Facts.assignments`
 
 
 class Code:
-    """Some of the user's functions, such as those that the tasks of a map may call."""
+    """Tells whether some of the user's functions read or write a variable of a module.
+
+    The answers come from their bytecode. Given the functions that the tasks of a map may call,
+    it shows which of the program's changes the tasks need, and which they make themselves.
+    """
 
     def __init__(self, functions: Iterable[FunctionType]) -> None:
         self.functions = [*functions]

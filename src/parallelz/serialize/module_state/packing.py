@@ -170,9 +170,10 @@ class Packer:
         return self._checksums[id(value)][0]
 
     def _pickle(self, edits: list[Edit]) -> tuple[Dump, bool]:
-        """Return pickled edits, and whether the pickle has paths or out-of-band buffers.
+        """Pickle changes to modules; return the pickle, and whether it must not be reused.
 
-        Such a pickle must not be reused for the next map.
+        The next map must not reuse it if it has out-of-band buffers, or refers to objects by
+        their paths in a module instead of holding their values.
         """
         file = io.BytesIO()
         buffers: list[pickle.PickleBuffer] = []

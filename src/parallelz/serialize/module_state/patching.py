@@ -68,9 +68,11 @@ class ModuleState:
         self._versions: dict[str, Digest] = {}  # with which these tasks ran
 
     def use(self, patch: Patch | None) -> None:
-        """Undo the present patch and apply this one; with None, only undo.
+        """Give this engine's modules the values that a map's program has set in them.
 
-        The modules that the patch changes must be importable on this engine.
+        `patch` has those changes, such as ``config.N = 5``, and the modules that it changes
+        must be importable here. The changes of the previous patch are undone first. With None,
+        they are only undone.
         """
         if patch is self.patch:
             return

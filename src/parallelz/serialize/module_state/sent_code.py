@@ -40,7 +40,11 @@ class SentCode:
         self._calls: LRU[int, CodeType] = LRU(DEFINITIONS_MAX)  # by its id
 
     def add_call(self, function: object) -> None:
-        """Remember a callable that engines call. A repeated call costs almost nothing."""
+        """Record that engines run a callable, so that maps keep what it sets in modules.
+
+        The user's functions that it leads to are recorded, too. A repeated call costs almost
+        nothing.
+        """
         if not snapshots.own_names:
             return
         inner = function

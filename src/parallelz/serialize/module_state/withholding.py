@@ -144,7 +144,12 @@ class _Decision:
         }
 
     def _is_chosen(self, change: Change) -> bool:
-        """Return whether the program has made a change on purpose, and it can be sent."""
+        """Return whether the program has chosen the value of a variable that tasks write.
+
+        An example is ``lab.MODEL = mine``, where tasks would load a default model. Such a
+        change is sent to the workers. A flag does not count if it could make them skip the
+        set-up of a library.
+        """
         writers = self._writers[change]
         if self._program.assigns(change):
             # ``lab._loaded.clear()`` only makes the program's set-up run again.

@@ -125,7 +125,12 @@ class SetupStack:
                 raise InitializerFailed(f"{step.title} raised {cause}") from error
 
     def _arrange(self, wanted: list[Setup]) -> None:
-        """Make these setups the active ones. The next call completes an interrupted one."""
+        """Put the values of the `wanted` setups in place, and undo those of all others.
+
+        A *setup* is what the initializers of one client or pool have changed. Later ones in the
+        list are applied on top of earlier ones. If this is interrupted, the next call completes
+        it.
+        """
         self.carried, active = None, self._active
         module_state.use(None)
         while active and (active != wanted[: len(active)] or not active[-1].is_in_place):
