@@ -67,7 +67,11 @@ _ARRANGING = (
 
 
 def are_passive(sequences: Iterable[object]) -> bool:
-    """Return whether it is certain that reading these inputs changes none of their items."""
+    """Return whether it is certain that reading these inputs changes none of their items.
+
+    That holds for lists and ranges, but not for a generator that may refill one buffer. A map
+    can read such inputs ahead without saving the state of each item.
+    """
     return all(map(is_passive, sequences))
 
 
@@ -97,7 +101,11 @@ def is_passive(source: Any) -> bool:  # noqa: ANN401 - any iterable
 
 @functools.lru_cache(maxsize=256)
 def _only_arranges(code: CodeType) -> bool:
-    """Return whether code is like ``((table, x) for x in xs)``: one loop, and no operation."""
+    """Return whether code is like ``((table, x) for x in xs)``: one loop, and no operation.
+
+    Such a generator expression cannot change the items that it has yielded earlier, so a map
+    need not watch them.
+    """
     names = [each.opname for each in dis.get_instructions(code)]
     return names.count("FOR_ITER") == 1 and all(name.startswith(_ARRANGING) for name in names)
 

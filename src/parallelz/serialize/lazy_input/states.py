@@ -138,7 +138,11 @@ def is_array(state: State) -> bool:
 
 
 def parts_of(state: State) -> Value:
-    """Return the items, keys and attributes in an object's state from `state_of`."""
+    """Return the objects directly inside a container, or inside an object's reduce value.
+
+    `state` comes from `StateReader.state_of`. A dict gives its keys and then its values. Arrays
+    and bytes give nothing.
+    """
     kind = type(state)
     if kind is dict:
         return [*state, *state.values()]
@@ -146,7 +150,11 @@ def parts_of(state: State) -> Value:
 
 
 def copied(state: State) -> State:
-    """Return a state that later changes of its object do not affect."""
+    """Return a shallow copy of an object's contents, to notice and undo later changes.
+
+    `state` is a container, array, memoryview or reduce value from `StateReader.state_of`. One
+    that cannot change is returned itself.
+    """
     kind = type(state)
     if state is None or kind is Reduction or kind is tuple:
         return state
@@ -263,7 +271,9 @@ def is_rebuilt_by_own_code(obj: object, state: State) -> bool:
 def rebuilt(
     state: State, part: Callable[[Value], Value], register: Callable[[Value], Value]
 ) -> Value:
-    """Return a new object with a state, as unpickling would.
+    """Create an object from its saved contents (`state`), as unpickling would.
+
+    This recovers an item of a map as it was before the input's iterator changed it.
 
     Parameters
     ----------

@@ -42,9 +42,11 @@ SLOW_ROWS_S = 5.0  # of slow rows that repeat an object, until the user is warne
 
 
 def columns_as_read(sequences: Sequence[Iterable[object]]) -> Sequence[Iterable[object]]:
-    """Return the inputs of a map in a form that may be read ahead, and one after another.
+    """Return the inputs of a map with each item as it was when its iterator yielded it.
 
-    Unless they are passive, this reads them now, in step and up to the end of the shortest.
+    A generator may reuse one object for all its items, so reading ahead would give equal items.
+    If an input may do that, all are read now, in step and up to the end of the shortest, and
+    changed items are restored as copies. Otherwise they are returned as they are.
 
     >>> row = [0]
     >>> columns_as_read([(row for row[0] in range(3)), "abcd"])
@@ -118,7 +120,11 @@ class UndoLog:
         return rows
 
     def _record(self, row: Row) -> None:
-        """Record the present states of all objects in the arguments of one item."""
+        """Record the present states of all objects in the arguments of one item.
+
+        If the iterator has changed an object since an earlier item, its old state is kept, so
+        that this earlier item can be restored.
+        """
         states, constants, reader = self._states, self._constants, self._reader
         began_s, has_repeated = time.monotonic(), False
         seen = set[int]()

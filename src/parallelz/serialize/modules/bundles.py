@@ -25,7 +25,11 @@ Imported = Mapping[str, ModuleType]
 
 
 class Source(NamedTuple):
-    """The source of a module."""
+    """The source text of one of the user's modules, as a client sends it to engines.
+
+    By the `digest` of the text, an engine can tell whether its own file has the same code.
+    `text` is None if it was too large to send, and `filename` is "" for a namespace package.
+    """
 
     filename: str  # "": a namespace package, which has no file
     digest: Digest
@@ -44,7 +48,10 @@ class Source(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Bundle:
-    """A top-level module or package of a client in one state.
+    """One version of a user's top-level module or package, which is sent to engines.
+
+    It has the sources of all submodules, so that an engine can run the client's code without
+    having its files.
 
     Attributes
     ----------
@@ -74,14 +81,21 @@ class Bundle:
 
 
 class Loaded(Protocol):
-    """A function that was unpickled with its modules."""
+    """A function on an engine that must be unpickled again if its modules are dropped.
+
+    An engine keeps only the latest few versions of the user's modules.
+    """
 
     def unload(self) -> None:
         """Forget the function, so that the next call unpickles it again."""
 
 
 class Modules:
-    """The bundles that a function may need, and the settings of its program.
+    """The user's own modules that travel with a function, and its program's settings.
+
+    Each of the `bundles` has the sources of one top-level module or package. `settings` are
+    those of libraries, such as the precision of `decimal`. An engine puts both in place before
+    it runs the function.
 
     Parameters
     ----------
@@ -104,7 +118,7 @@ class Modules:
 
     @functools.cached_property
     def packed(self) -> bytes:
-        """The bundles and settings as compressed bytes."""
+        """The sources of the user's modules and the settings, compressed for sending."""
         plain = [
             (each.name, each.digest, each.uses, {k: tuple(s) for k, s in each.sources.items()})
             for each in self.bundles.values()

@@ -78,6 +78,8 @@ def has_changed(spec: ModuleSpec) -> bool:
     """Return whether a module's file has changed since the module was imported.
 
     Python notes in its bytecode cache which state of the file it has compiled.
+
+    If it has, engines would get other code than the program runs, so the user is warned.
     """
     if type(spec.loader) is not SourceFileLoader or sys.dont_write_bytecode:
         return False
@@ -101,7 +103,11 @@ def tree_of(text: str) -> ast.Module:
 
 
 def source_with(spec: ModuleSpec, text: str) -> Source:
-    """Return the source of a module that has this text."""
+    """Return the record by which the module `spec` is sent to engines, with this text.
+
+    The record has the file name, the source text and its digest, and says whether the module is
+    a package.
+    """
     is_package = spec.submodule_search_locations is not None
     return Source(spec.origin or "", digest_of([text.encode()]), text, is_package)
 
@@ -185,7 +191,12 @@ def _search_path(package: str, sources: Mapping[str, Source]) -> Sequence[str]:
 
 
 def add_namespaces(sources: dict[str, Source]) -> None:
-    """Add the namespace packages that contain user modules."""
+    """Add the namespace packages that contain user modules.
+
+    Such a package is a folder without ``__init__.py``. It gets an empty entry in `sources`, the
+    modules to send by name, so that an engine without that folder can still import the modules
+    inside it.
+    """
     for name in list(sources):
         while name := name.rpartition(".")[0]:
             spec = getattr(sys.modules.get(name), "__spec__", None)

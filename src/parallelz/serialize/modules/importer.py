@@ -67,7 +67,11 @@ class Importable:
         self._inherited: Mapping[str, Source] = {}
 
     def inherit(self, sources: Mapping[str, Source], settings: Settings) -> None:
-        """Note the modules and settings of the program of which this process is a fork."""
+        """Note the modules and settings of the program of which this process is a fork.
+
+        The fork has them already, so it need not import or apply them again when a task brings
+        the same ones. `sources` has the source of each of the user's modules, by name.
+        """
         self._inherited = sources
         self.settings.inherit(settings)
 
@@ -108,7 +112,11 @@ class Importable:
         self.modules = modules
 
     def _all_of(self, modules: Modules) -> Mapping[str, Bundle]:
-        """Return these modules, and others that the same program has brought earlier."""
+        """Return the user's packages that a task may import, by their top-level names.
+
+        These are the ones in `modules`, which came with its function, and those that earlier
+        tasks of the same program have brought.
+        """
         if not modules.program:
             return modules.bundles
         bundles = {**self._brought.pop(modules.program, {}), **modules.bundles}
@@ -116,7 +124,11 @@ class Importable:
         return bundles
 
     def _take_out(self, name: str) -> None:
-        """Take a top-level module, and all modules inside it, out of `sys.modules`."""
+        """Take a top-level module, and all modules inside it, out of `sys.modules`.
+
+        They are kept with their variables, and can be put back later. Meanwhile, a task can
+        import another version under the same name.
+        """
         imported = {
             each: module
             for each, module in sys.modules.copy().items()
@@ -295,7 +307,11 @@ def _attribute(found: object, qualname: str) -> object:
 
 
 def _renew_instances(old: Imported) -> None:
-    """Change the class of all instances of old classes to the current version."""
+    """Change the class of all instances of old classes to the current version.
+
+    `old` has the outdated modules by name. Without this, objects that the engine has kept would
+    still run the old methods after the user has reloaded a module.
+    """
     kinds = {kind for module in old.values() for kind in _classes_in(module, "")}
     if not kinds:
         return

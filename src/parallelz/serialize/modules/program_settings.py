@@ -274,7 +274,11 @@ def _warn(text: str) -> None:
 
 
 class _Category(type):
-    """Stands for a class of warnings by its name, so that engines need not import it."""
+    """A metaclass for stand-ins of warning classes, which match a class by its name.
+
+    So an engine can apply the program's warning filters without importing the libraries that
+    define these classes.
+    """
 
     def __subclasscheck__(cls, kind: type) -> bool:
         return cls.__name__ in map(_name_of, kind.__mro__)
@@ -285,7 +289,11 @@ def _name_of(kind: type) -> str:
 
 
 def _read_filters(warnings: Module) -> tuple[tuple[object, ...], ...]:
-    """Return the filters of warnings in front of Python's own."""
+    """Return the warning filters that the program has added, for engines to apply, too.
+
+    These stand in front of Python's default filters. Each is a tuple ``(action, message,
+    category, module, line)``, with the category given by its name.
+    """
     found = [
         (action, text, _name_of(kind), module, line)
         for action, text, kind, module, line in warnings.filters
@@ -454,7 +462,11 @@ def _read(name: str) -> tuple[str, object]:
 
 
 class Override(NamedTuple):
-    """A setting that an initializer has made. It holds until the program changes its own."""
+    """A library setting that an initializer has made, and that overrides the program's.
+
+    `value` is the initializer's setting, and `of_program` is what the program had then (None:
+    the default). The override holds until the program changes its own setting.
+    """
 
     value: object
     of_program: object  # None: the program had the default
@@ -476,7 +488,10 @@ class EngineSettings:
         self._own: Mapping[str, object] | None = None  # None: no program has used the engine
 
     def inherit(self, settings: Settings) -> None:
-        """Note that this process has these settings already, because it is a fork."""
+        """Note that this fork of the program has the program's library settings already.
+
+        They are then not applied again when a task brings the same `settings`.
+        """
         self._now = self._of_program = settings
         self._before = {name: _SETTINGS[name].usual for name in settings}
         _written_filters[:] = warnings.filters[: len(_read_filters(warnings))]
@@ -500,7 +515,11 @@ class EngineSettings:
 
     @contextlib.contextmanager
     def overriding(self, overrides: dict[str, Override]) -> Iterator[None]:
-        """Add the settings that the block changes to `overrides`."""
+        """Record in `overrides` the library settings that an initializer changes in the block.
+
+        An example is the precision of `decimal`. Later tasks then keep the initializer's value,
+        instead of getting the program's.
+        """
         before = _read_all()
         try:
             yield

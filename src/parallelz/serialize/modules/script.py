@@ -18,7 +18,7 @@ def script_globals() -> dict[str, object]:
 
 
 def cells() -> list[str]:
-    """Return the cells that have run; none in a script."""
+    """Return the source of each cell that IPython or Jupyter has run; [] in a script."""
     found = vars(sys.modules["__main__"]).get("_ih")
     return found if type(found) is list else []
 

@@ -33,7 +33,10 @@ def keep_in(cluster_dir: Path | None) -> None:
 
 
 def hold(name: str, write: Callable[[Path], object]) -> Path:
-    """Return a directory with this name, which lasts until `release`.
+    """Return the directory on this host that has the files of an upload; create it if new.
+
+    The engines of a host share it. This process locks it until `release`, so that no other one
+    removes it meanwhile.
 
     Parameters
     ----------
@@ -58,12 +61,15 @@ def hold(name: str, write: Callable[[Path], object]) -> Path:
 
 
 def is_held(path: str) -> bool:
-    """Return whether a path leads into one of the directories that `hold` has returned."""
+    """Return whether a path lies in this host's copy of an upload that this process uses."""
     return not _held.keys().isdisjoint(path.split(os.sep))
 
 
 def release() -> None:
-    """Remove the directories that no other process holds, also those of dead processes."""
+    """Give up this process's uploaded files, and delete those that no other process uses.
+
+    That includes the directories that dead processes have left on this host.
+    """
     if not _root().is_dir():
         return
     with contextlib.suppress(PermissionError), _locked_root() as root:

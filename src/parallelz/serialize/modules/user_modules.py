@@ -256,7 +256,11 @@ class _ModuleTracker:
             self._refresh()
 
     def end_cell(self) -> None:
-        """Read the modules that a cell has imported, and look for changes at the next call."""
+        """Read the user's modules after a notebook cell, before their files can be edited.
+
+        Engines must get the code that the cell has imported. The next call of `current` checks
+        all modules again.
+        """
         self.current()
         self._count = 0
         self._late.clear()
