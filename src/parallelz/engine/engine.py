@@ -384,7 +384,11 @@ class Engine:
         self._results.add(task, result, buffers)
 
     def _check_others(self) -> None:
-        """Do any other work that is due between two tasks."""
+        """Do the engine's other work between two tasks, so that a long queue does not delay it.
+
+        This cancels an alarm that the task has left, obeys an order to stop, runs the calls
+        that other threads have queued, takes in new tasks, and sends results if they are due.
+        """
         stop_alarm()
         self._shared.stop_if_asked()  # the next task would get no signal, and so no checkpoint
         if relay.has_news:  # the client is about to show the widgets of this task
@@ -406,7 +410,10 @@ class Engine:
         self._shared.call_between(partial(self._runner.run_call, call))
 
     def interrupt_call(self, call: MainThreadCall[Any]) -> None:
-        """Prevent a call, or interrupt it if it has begun; called from any thread."""
+        """Cancel a call that was queued for the main thread, or interrupt it if it has begun.
+
+        An example is a cell of an attached notebook. No task is hit. Any thread may call this.
+        """
         if not call.future.cancel() and call.future.running():
             self._io.interrupts.request(call.task.task_id, call.task.run)
 

@@ -171,7 +171,10 @@ def _without_ours(calls: Sequence[StackEntry]) -> list[StackEntry]:
 
 
 class StackTable:
-    """Collects stacks. Equal ones become one, with the sum of their times."""
+    """Sums up samples of threads' call stacks, for a report on what tasks are doing.
+
+    Equal stacks of one thread become one entry, with the sum of their times.
+    """
 
     def __init__(self) -> None:
         self._places: dict[StackEntry, int] = {}
@@ -214,7 +217,10 @@ def serve_dumps(started: CrashLog) -> None:
 
 
 class StackDump:
-    """The supervisor's request for an engine's stack, from the signal until the answer.
+    """Gets the call stack of an engine that does not answer, as when a call holds the GIL.
+
+    The supervisor creates it. That sends a signal, at which the engine writes its stack into
+    the file of its crash log, `started`. The supervisor then polls with `look`.
 
     Attributes
     ----------
@@ -247,7 +253,10 @@ class StackDump:
         return parse_dump(text, self._state()) if now_s >= self._give_up_s else None
 
     def _state(self) -> str:
-        """Return the system's state of an unresponsive process."""
+        """Return a phrase for the user that says why the engine's process does not respond.
+
+        For example, a signal has stopped it, or it waits for a disk.
+        """
         import psutil  # slow to import, and seldom needed
 
         try:

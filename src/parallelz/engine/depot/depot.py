@@ -283,7 +283,9 @@ class Fetching(Download):
 
 
 class Downloads:
-    """All downloads of a depot. The oldest orders go first, so depots cannot block each other.
+    """Fetches large values from other hosts into this host's files, as the controller orders.
+
+    The oldest orders go first, so that the depots of two hosts cannot block each other.
 
     Attributes
     ----------
@@ -304,7 +306,11 @@ class Downloads:
         self._active: list[Fetching] | None = []  # None: they must be chosen again
 
     def obey(self, order: FetchValue) -> None:
-        """Begin a download, or continue it from another source."""
+        """Begin to fetch a large value from another host, as the controller has ordered.
+
+        A download that has begun continues from the order's source. If the value is here
+        already, only report that.
+        """
         if order.key in self.by_key:
             self.by_key[order.key].redirect(order)
         elif is_key(order.key):

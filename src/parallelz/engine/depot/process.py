@@ -48,7 +48,11 @@ _FOR_ENGINES = signals_named("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2"
 
 
 class DepotProcess:
-    """The depot of a supervisor's engines, as the supervisor sees it."""
+    """Starts, replaces and ends the depot of a host, on behalf of the supervisor.
+
+    The depot is a process that serves the large results of this host's engines to other hosts,
+    so that they need not pass through the controller.
+    """
 
     def __init__(self, info: ConnectionInfo, options: EngineOptions) -> None:
         self._info = info
@@ -119,7 +123,12 @@ class DepotProcess:
         return end.code
 
     def replace_if_dead(self, now_s: float, alive_fd: int) -> None:
-        """Start another process if the last one was killed or has failed."""
+        """Start another process if the last one was killed or has failed.
+
+        That process, the depot, serves this host's large results to other hosts. Its directory
+        is also created again if somebody has removed it. `alive_fd` is the pipe by which the
+        depot notices the supervisor's exit.
+        """
         self._restore_files()
         if self._pid and (code := self._poll()) is not None:
             if not code:
@@ -180,7 +189,11 @@ class DepotProcess:
 
 
 def serve(info: ConnectionInfo, files: ValueFiles, alive_fd: int, port: Port | None) -> int:
-    """Run a depot in this process; return the exit status."""
+    """Serve this host's large results to other hosts until the end; return the exit status.
+
+    `files` has the results. `alive_fd` is a pipe that breaks when the supervisor exits. `port`
+    is where other hosts may connect; with None, the data passes through the controller.
+    """
     from parallelz.engine.depot.depot import Depot  # engines need none of it
 
     for number in _FOR_ENGINES:

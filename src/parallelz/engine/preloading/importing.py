@@ -37,7 +37,11 @@ def import_library(name: str) -> None:
 
 @contextlib.contextmanager
 def without_own_modules() -> Iterator[None]:
-    """Raise NotShareable if the block imports one of the user's files."""
+    """Raise NotShareable if the block imports one of the user's files.
+
+    This guards the preloading of libraries. For example, a file of the user may have the name
+    of a module that a library imports, and it must not run before the engines start.
+    """
     before = set(map(_file_of, sys.modules.copy().values()))
     yield
     after = set(map(_file_of, sys.modules.copy().values()))
@@ -109,7 +113,11 @@ def _has_new_generator() -> bool:
 
 
 class SourceFiles:
-    """Notices if modules are edited or upgraded after their import."""
+    """Notices if modules are edited or upgraded after their import.
+
+    The process that has preloaded them must then stop forking replacement engines, which would
+    run the old code. `names` are the modules to watch.
+    """
 
     def __init__(self, names: Iterable[str]) -> None:
         files = {name: _file_of(sys.modules.get(name)) for name in names}

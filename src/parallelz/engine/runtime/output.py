@@ -605,7 +605,7 @@ class TaskOutput:
         )
 
     def pause(self) -> None:
-        """Stop capturing."""
+        """Stop capturing output after a task, but keep what was captured for `end`."""
         # Without the lock, which would take as long as a short task.
         self.stdout.is_catching = self.stderr.is_catching = False
         self._task = None

@@ -34,7 +34,9 @@ class _Actor:
 
 
 class ActorTable:
-    """The actors of an engine. Only its main thread may change this.
+    """Keeps the actors of an engine: objects that stay here, and whose methods clients call.
+
+    Only the engine's main thread may change it.
 
     Attributes
     ----------

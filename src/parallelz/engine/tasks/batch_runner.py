@@ -52,6 +52,9 @@ PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 class LastTask(NamedTuple):
     """The task that has ended a fast loop over a batch, and needs a report of its own.
 
+    `number` is its position among all tasks that the engine has started, and `outcome` is the
+    message about its end, with the buffers of its result.
+
     It has failed or printed something, for example.
     """
 
@@ -89,7 +92,13 @@ def _no_room(pickled: Pickled) -> int:
 
 
 class _Writing(NamedTuple):
-    """Where and how the loop over a batch writes its next results into the crash log."""
+    """Where and how the loop over a batch writes its next results into the crash log.
+
+    `kind` is int or float if the results are stored unpickled in `cells`. Otherwise `cells`
+    gets the end position of each pickle, and `head` is the beginning that the pickles share.
+    Small ones are written directly while `position` is below `limit`, and others through
+    `append`.
+    """
 
     head: bytes | None = None
     kind: Any = None  # of its numbers
@@ -154,7 +163,11 @@ class BatchRunner:
         self._task_s = 0.0  # how long each task of the last turn took
 
     def accepts(self, batch: QueuedBatch) -> bool:
-        """Return whether `run` can run these tasks."""
+        """Return whether the fast loop may run this batch, instead of running each task alone.
+
+        It may if the batch has several tasks or is a slice of a map, and no task awaits
+        tracing.
+        """
         is_slice = len(batch.numbers) > 1 or isinstance(batch.items, Pickles)
         return is_slice and not self._runner.tracing.expected
 

@@ -31,9 +31,10 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
 
 
 def retain_setups(clients: list[str], pools: list[str]) -> None:
-    """Free what initializers have set up, except for these clients and pools.
+    """Free what initializers have set up on this engine, except for these clients and pools.
 
-    The details are in `SetupStack.retain`.
+    An initializer is a function that runs on each engine before a client's tasks, for example
+    to load a model. Without this, such data would stay after its owner has gone.
     """
     setups.retain(clients, pools)
 

@@ -18,7 +18,9 @@ from parallelz.system.python import internals
 
 
 class KilledPrograms:
-    """Looks at the exit status of each program that `subprocess` has started.
+    """Notices if the kernel kills a task's subprocess for lack of memory.
+
+    The task's error can then say so, although the task itself sees only an exit status.
 
     Attributes
     ----------

@@ -28,7 +28,11 @@ STEP_SHARE = 0.01  # of the limit
 
 
 class Leftovers:
-    """Frees garbage and frames, finds leaks, and tells the supervisor what the engine holds.
+    """Cleans up the memory that tasks leave in an engine, so that later tasks have room.
+
+    It collects garbage, drops the frames of failed tasks if memory is short, and tells when a
+    leak calls for replacing the engine. It records the engine's size in `log`, for the
+    supervisor.
 
     Parameters
     ----------

@@ -41,7 +41,12 @@ from parallelz.transport.sockets import Waker
 
 
 class _Report(msgspec.Struct, gc=False):
-    """A message with the results of tasks that were started one after another."""
+    """A message with the results of tasks that were started one after another.
+
+    The engine keeps it until the controller acknowledges it. `start` is how many tasks the
+    engine had started before the first of them, and `buffers` has the large data of the
+    results.
+    """
 
     start: int  # see `QueuedTask.start`
     task_count: int
@@ -189,9 +194,10 @@ class Results:
             self.hold_buffers = True
 
     def begin(self, latest: LoggedResults | None) -> None:
-        """Register a series in the crash log, whose results are sent as they appear there.
+        """Register results of short tasks, which are sent as they appear in the crash log.
 
-        The previous series ends. With None, no new one begins.
+        `latest` reads them from there. The unsent results of the previous such series join the
+        queue for sending. With None, no new series begins.
         """
         with self._lock:
             self._close_latest()
@@ -264,7 +270,11 @@ class Results:
         return bool(self or self._put["bulk"] or self._put["control"])
 
     def unacknowledged(self, name: LinkName) -> list[Item]:
-        """Return the messages that were put on a link and are not acknowledged."""
+        """Return the result messages, with their buffers, that the controller may still lack.
+
+        These were put on the link `name`, and are not acknowledged. The engine sends them again
+        to a new controller, and before it exits.
+        """
         with self._lock:
             return [
                 (report.message, report.buffers)

@@ -206,7 +206,11 @@ class Runner:
         return _failure(task, started_s, info, pickled, retry_after_s)
 
     def give_up(self, task: QueuedTask, error: BaseException, started_s: float) -> Outcome:
-        """Return the outcome of a task if an interrupt has hit the engine's own code."""
+        """Return the outcome of a task if an interrupt has hit the engine's own code.
+
+        The engine was preparing the task or reporting on it. The task counts as failed, and the
+        report only names the class of `error`, so that no more of the user's code runs.
+        """
         self.running = None
         return _failure(task, started_s, _named(error))
 
@@ -232,7 +236,11 @@ class Runner:
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
-        """Suspend the running task while other tasks run in the block."""
+        """Let the block run other tasks while the current task waits for a result.
+
+        The waiting task's output, random state, modules and globals are restored afterwards. If
+        it was told to stop meanwhile, KeyboardInterrupt is raised then.
+        """
         self.is_disturbed = True
         before = self.running, self._chunks.items
         patch = module_state.patch
@@ -379,7 +387,11 @@ class Runner:
         return cast("Callable[..., object]", self._observer.wrap(function))
 
     def _serve(self, client_id: SessionId) -> None:
-        """Prepare for the tasks of another client."""
+        """Switch the engine to the initializers of another client, before its task runs.
+
+        If that client belongs to another program, also switch to that program's global values,
+        and reset the standard streams, so that the earlier program's state does not affect it.
+        """
         setups.serve(client_id)
         before, self._client_id = self._client_id, client_id
         if program_of(client_id) != program_of(before):

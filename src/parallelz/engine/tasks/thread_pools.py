@@ -85,7 +85,10 @@ def native_pools(_module_count: int) -> list[Any]:
 
 
 def _resize_numba(count: int) -> None:
-    """Set numba's threads. Its own function cannot exceed the number it had at its import."""
+    """Make numba's parallel code use `count` threads, through its private names.
+
+    Its public function cannot exceed the number of threads that it had at its import.
+    """
     pool: Any = sys.modules[NUMBA_POOL]
     with contextlib.suppress(AttributeError):  # these names are not public
         if not pool._is_initialized:

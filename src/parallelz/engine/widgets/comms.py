@@ -93,7 +93,10 @@ class EngineComm(BaseComm):
         super().__init__(*args, **kwargs)
 
     def get_parent(self) -> dict[str, object]:
-        """Return a message whose id `Output` widgets set while they capture."""
+        """Return a made-up Jupyter request, so that `Output` widgets can capture on an engine.
+
+        Such a widget captures only if its kernel has a current request, whose id it records.
+        """
         return {"header": {"msg_id": self.comm_id}}
 
     def publish_msg(

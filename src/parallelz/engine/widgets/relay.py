@@ -188,7 +188,11 @@ class CommRelay:
             self._note_news()
 
     def ask_later(self, function: Callable[[], object]) -> None:
-        """Call a function before the next messages are sent; once, even if asked twice."""
+        """Have a function called just before the next widget updates are sent to clients.
+
+        It is called once, even if it was passed several times. An `Output` widget uses this to
+        send all that it has captured in one update.
+        """
         with self._lock:
             self._questions[function] = None
         self._note_news()
@@ -258,7 +262,10 @@ class CommRelay:
         return was_idle and bool(self._used)
 
     def used(self) -> list[tuple[SessionId, CommMessage]]:
-        """Return the pending user input in order, and clear it."""
+        """Remove and return what users have done to widgets in their notebooks, such as clicks.
+
+        Each entry has the id of the client and the message for the widget, oldest first.
+        """
         return [self._used.popleft() for _ in range(len(self._used))]
 
 
