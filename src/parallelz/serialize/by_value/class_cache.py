@@ -63,7 +63,10 @@ class _Kept(NamedTuple):
 
 
 class ClassCache:
-    """The classes that this process has sent.
+    """Caches the pickles of the user's classes that this process sends by value.
+
+    A class is then not pickled again with each of its instances, but only when something that
+    it refers to has changed.
 
     Parameters
     ----------
@@ -149,12 +152,20 @@ _brought: WeakValueDictionary[Digest, BroughtClass] = WeakValueDictionary()
 
 
 def bring(digest: Digest, data: bytes) -> BroughtClass:
-    """Register a class that arguments may need, while the returned object is alive."""
+    """Register the pickle of a class that came with a function, for its arguments.
+
+    The pickles of these arguments name the class only by its `digest`, and find `data` through
+    `brought`. The entry lasts as long as the caller keeps the returned object.
+    """
     return _brought.setdefault(digest, BroughtClass(data))
 
 
 def brought(digest: Digest) -> bytes:
-    """Return the pickle of a class that `bring` has registered."""
+    """Return the pickle of a class that was sent with a function, given its digest.
+
+    The arguments of calls name their classes in that way. `bring` must have registered the
+    class.
+    """
     return _brought[digest].data
 
 

@@ -52,17 +52,27 @@ _ids: WeakKeyDictionary[Class, str] = WeakKeyDictionary()
 
 
 def id_of(kind: Class) -> str | None:
-    """Return the id of a class that was pickled here; None if it has none."""
+    """Return the id by which all processes know a class that is pickled by value.
+
+    Return None if this process has not given it one, by pickling it or before a fork.
+    """
     return _ids.get(kind)
 
 
 def class_with(tracker_id: str) -> Class | None:
-    """Return the class with this id, if it is in this process."""
+    """Return this process's version of a by-value class, given its id; None if unknown.
+
+    The id is the same in all processes, so a class that arrives again is not created twice.
+    """
     return _by_id.get(tracker_id)
 
 
 def is_of_this_process(kind: Class) -> bool:
-    """Return whether a class originated in this process."""
+    """Return whether a class originated in this process.
+
+    That is known only for classes that it has sent. When such a class comes back in a result,
+    its attributes here must not be overwritten.
+    """
     return kind in _sent
 
 
@@ -76,7 +86,11 @@ def introduce(kinds: Iterable[Class]) -> None:
 
 
 def inherit(kinds: Iterable[Class]) -> None:
-    """Count these classes as received, because this process is a fork of their program."""
+    """Count these classes as received, because this process is a fork of their program.
+
+    When the program later sends a new state of such a class, the fork then applies it. It would
+    ignore that for a class of its own.
+    """
     for kind in kinds:
         _sent.pop(kind, None)
         _arrived[kind] = _State("inherited", frozenset(), {}, frozenset(vars(kind)))

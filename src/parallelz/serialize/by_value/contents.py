@@ -54,14 +54,19 @@ _vars: Reader = partial(map, vars)
 
 
 class Group(NamedTuple):
-    """Objects of one class, with a record of their items and attributes at one moment."""
+    """Objects of one class, with a record of their contents, to notice later changes.
+
+    `parts` maps each function that reads them, such as one for the keys of dicts, to the
+    objects that it gave then. `lengths` has the length of each container, which shows if an
+    item has moved to another one.
+    """
 
     objects: Sequence[Any]
     parts: dict[Reader, list[object]]
     lengths: list[int]  # of containers, between which an item may move
 
     def is_unchanged(self) -> bool:
-        """Return whether the objects have the same parts as before."""
+        """Return whether these objects still hold the very same items and attributes."""
         objects, parts, lengths = self
         try:
             for read, before in parts.items():
@@ -182,7 +187,7 @@ class ContentsCache:
         self._known: dict[int, Contents] = {}
 
     def of(self, value: object) -> Contents:
-        """Return the contents of a value."""
+        """Return an inventory of the objects inside a value, which is searched only once."""
         if id(value) not in self._known:
             self._known[id(value)] = Contents(value)
         return self._known[id(value)]

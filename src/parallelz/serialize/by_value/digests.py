@@ -63,7 +63,11 @@ def read(value: object, contents_of: Callable[[object], Contents] = Contents) ->
 
 
 def digest_of_contents(contents: Contents) -> tuple[Digest, _Pickler]:
-    """Return the digest of a value, and the pickler that has read it."""
+    """Hash the pickle of ``contents.value``, so that a change of that value can be noticed.
+
+    Return the digest, which is `UNREAD` if pickling fails, and the pickler, which knows the
+    objects and the by-value code that it has met.
+    """
     if contents.is_tree:
         # Without a memo, pickle is up to ten times as fast, unless long strings are repeated.
         pickler = _Pickler(hasher := Hasher())
@@ -84,7 +88,11 @@ def digest_of_bytes(data: bytes) -> Digest:
 
 
 class Hasher:
-    """A file for a pickler that keeps only a digest. Buffers do not count for `bytes_left`."""
+    """A file for a pickler that hashes what is written, instead of keeping it.
+
+    Set `bytes_left` to stop a pickle that grows too long. Out-of-band buffers do not count for
+    that limit.
+    """
 
     def __init__(self) -> None:
         # The fastest in hashlib, and many processors have instructions for it. Its known

@@ -96,9 +96,12 @@ def _parts_of(obj: Any) -> dict[str, object]:  # noqa: ANN401 - any object
 
 
 def scan_program(kinds: frozenset[type]) -> tuple[list[object], list[object]]:
-    """Return the objects that a `Heritage` needs, and those of these classes or subclasses.
+    """Search all objects of the program before a fork, and return two lists.
 
-    Both come from one pass, because a program may have millions of objects.
+    The first has its functions, classes, random generators and handles (such as locks), which a
+    `Heritage` records so that pickles for the forks can refer to them. The second has the
+    instances of `kinds` and their subclasses. Both come from one pass, because a program may
+    have millions of objects.
     """
     heritable: tuple[type, ...] = (*CODE, *_generator_kinds())
 
@@ -294,9 +297,10 @@ class Heritage:
         return self._reseeded or set()
 
     def fetch_digests(self, objects: Iterable[object]) -> None:
-        """Ask the reference fork for the digests that objects had when the workers forked.
+        """Fetch the digests that objects had at the fork, to tell if they have changed since.
 
-        Digests that were fetched earlier are not asked for again.
+        They come from the *reference fork*, an idle process that keeps the objects as they were
+        then. Digests that were fetched earlier are not asked for again.
         """
         self._reseeded_ids()  # which the reference fork sends first
         with self._lock, contextlib.suppress(OSError, EOFError):  # the fork was killed
@@ -432,6 +436,9 @@ class Comparison:
     """Decides which objects are still as the forks inherited them.
 
     It remembers each answer, so use a new one for each submission.
+
+    A pickle for the forks can refer to such an object by its id, whereas a changed one must be
+    copied. `heritage` is the record of what they have inherited.
     """
 
     def __init__(self, heritage: Heritage) -> None:

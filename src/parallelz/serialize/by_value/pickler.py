@@ -103,7 +103,7 @@ class Share(Protocol):
     """Decides how the global values of pickled functions are sent, so they can be shared."""
 
     def note(self, function: FunctionType) -> None:
-        """Record a function that is pickled by value."""
+        """Record a function that is pickled by value, since its code may change the globals."""
         ...
 
     def value(self, value: object, *, is_of_main: bool) -> object:
@@ -112,7 +112,12 @@ class Share(Protocol):
 
 
 class PickledFunction(NamedTuple):
-    """A function that was pickled by value."""
+    """A report on one function that was pickled by value, and on the globals it reads.
+
+    `names` lists all these globals. `copied` are those whose values were sent instead of being
+    imported by the receiver, and `unpicklable` those that the receiver lacks because they
+    cannot be pickled.
+    """
 
     function: FunctionType
     names: Sequence[str]  # of the globals that it reads
@@ -137,7 +142,13 @@ _MARKS_OF_MAIN = ("__loader__", "_ih")  # objects that only a script or an IPyth
 
 
 class FunctionState(NamedTuple):
-    """The attributes that are set after a function is created, because they may refer to it."""
+    """The attributes that are set after a function is created, because they may refer to it.
+
+    They are part of the pickle of a function that is sent by value. `cells` has the contents of
+    its closure by position, `injected` the globals that are sent with it, and `withheld` the
+    reasons why others are not. `source` is the file name, the first line's number and the text,
+    for tracebacks.
+    """
 
     name: str
     qualname: str
@@ -534,10 +545,11 @@ def _load_annotation(pickled: bytes, outside: Sequence[object], substitute: obje
 
 
 class _StateProbe(ByValuePickler):
-    """Reads the state of a class, to notice each change.
+    """Pickles the attributes of a class into a hash, which changes whenever they do.
 
-    Other classes have their own states. The program's globals are excluded, too, because the
-    receiver assigns them anyway.
+    That tells whether receivers must update their copy of the class. Other classes enter only
+    by their identity, because they have their own hashes. The program's globals are left out,
+    because the receiver assigns them anyway.
     """
 
     _isolates_annotations = False
@@ -557,7 +569,11 @@ class _StateProbe(ByValuePickler):
 
 
 def digest_of_state(state: object) -> Digest:
-    """Return a digest of functions, or of a class's state as cloudpickle has found it."""
+    """Return a digest of some functions, or of a class's attributes, to notice changes.
+
+    The script's globals that the code reads do not enter it, and other classes enter only by
+    their identity.
+    """
     hasher = Hasher()
     has_dumped(_StateProbe(hasher), state)
     return hasher.digest()

@@ -80,7 +80,11 @@ _ARRAY_COUNT_MAX = 16  # with more arrays, one pickle takes less memory than a s
 
 
 class Summary(NamedTuple):
-    """A value, with the mutable objects and the by-value code that a pickler finds in it."""
+    """A value, with the mutable objects and the by-value code that a pickler finds in it.
+
+    It is kept for a large value, so that pickling a function need not search that value again.
+    `members` has those mutable objects by their ids.
+    """
 
     value: object
     members: Members
@@ -152,7 +156,10 @@ class Snapshot:
         )
 
     def is_unchanged(self) -> bool:
-        """Return whether nothing has changed since this snapshot was taken."""
+        """Return whether the watched object, and all that it refers to, is still as recorded.
+
+        If so, and if `is_complete` is true, its earlier pickle can be sent again.
+        """
         for namespace, name, value in self._globals:
             if namespace.get(name, MISSING) is not value:
                 return False
@@ -281,7 +288,7 @@ def _is_simple(array: Any) -> bool:  # noqa: ANN401 - numpy is optional
 
 
 class _ArraySnapshot:
-    """The state of a contiguous array of numbers."""
+    """A copy of the bytes and layout of a numeric array, to notice if it changes later."""
 
     def __init__(self, array: Any) -> None:  # noqa: ANN401 - numpy is optional
         self._array, self._layout = array, _layout_of(array)
@@ -294,7 +301,9 @@ class _ArraySnapshot:
 
 
 class _PickleSnapshot:
-    """The state of objects that only a pickler can read.
+    """A pickle of some objects, which is compared with a new one to notice changes.
+
+    It serves for objects that cannot be compared item by item, such as a DataFrame.
 
     Parameters
     ----------

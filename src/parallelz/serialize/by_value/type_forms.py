@@ -95,7 +95,10 @@ def _has_syntax() -> bool:
 
 
 def _is_declared(form: object) -> bool:
-    """Return whether this is a type parameter in square brackets."""
+    """Return whether this is a type parameter such as the ``T`` in ``class Box[T]``.
+
+    The receiver recreates it by running the same syntax, not by calling `TypeVar`.
+    """
     return _has_syntax() and type(form).__name__ in _STARS and form.__module__ == "typing"
 
 

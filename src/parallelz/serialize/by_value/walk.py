@@ -226,7 +226,11 @@ def attributes_of_class(kind: type) -> dict[str, object]:
 
 
 def has_own_parts(function: FunctionType) -> object:
-    """Return something true if a function has defaults, a closure or attributes."""
+    """Return a true value if a function has defaults, a closure or attributes.
+
+    Without these, two function objects with the same code and globals behave alike, so they
+    need no further comparing.
+    """
     return (
         function.__defaults__
         or function.__kwdefaults__

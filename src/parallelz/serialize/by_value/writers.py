@@ -30,7 +30,11 @@ _NAMING = frozenset(["getattr", "methodcaller"])
 
 
 class Assigned(NamedTuple):
-    """Global names that code sets."""
+    """The names of the globals that some code sets, in two sets.
+
+    `bound` has those that it assigns, as in ``x = 1``. `changed` has those that it changes in
+    place, as in ``x["a"] = 1``.
+    """
 
     bound: frozenset[str] = frozenset()  # as in ``x = 1``
     changed: frozenset[str] = frozenset()  # as in ``x["a"] = 1``

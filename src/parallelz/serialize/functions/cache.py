@@ -64,7 +64,10 @@ _OBJECTS_MAX = 16  # how many callable objects of the user the client keeps aliv
 
 
 class DefinitionCache:
-    """Creates the definitions of a client, and reuses each while nothing about it changes.
+    """Pickles a client's functions, and reuses each pickle while nothing in it changes.
+
+    A *definition* is such a pickle with the digest that names it. Repeated calls of one
+    function then need not pickle or send it again.
 
     Parameters
     ----------
@@ -133,9 +136,10 @@ class DefinitionCache:
         function: Callable[..., object] | Reference,
         define_frames: DefinePart | None = None,
     ) -> Definition:
-        """Return the definition of a callable or a `Reference` in its current state.
+        """Return the pickle of a callable or `Reference` as it is now, cached if possible.
 
-        With `define_frames`, the frames of a large pickle become parts.
+        If `define_frames` is given, it wraps the buffers of a large pickle as *parts*, which
+        are sent separately. Those that have not changed then need not be sent again.
 
         Raises
         ------
@@ -162,7 +166,7 @@ class DefinitionCache:
         return kept.definition
 
     def discard(self, function: object) -> None:
-        """Make the next call of a function create its definition again."""
+        """Mark a function's cached pickle as out of date, so that it is pickled again."""
         if (kept := self._kept_for(function)) is not None:
             kept.is_valid = False
 
@@ -220,10 +224,13 @@ class DefinitionCache:
         large: Sequence[Summary] = (),
         define_frames: DefinePart | None = None,
     ) -> tuple[Definition, SentTogether]:
-        """Pickle a function; return its definition and the versioned globals in it.
+        """Pickle a function for engines; return the pickle and a record of its globals.
 
-        `wrapped`, if given, is pickled in its place. `large` describes large values that it
-        carries, which then need not be searched again.
+        The record has the version of each global that was sent with it, to tell later whether
+        the pickle is still current. `splitter` pickles each global separately. `wrapped`, if
+        given, is pickled in place of the function. `large` describes large values that it
+        carries, which then need not be searched again. With `define_frames`, the buffers of a
+        large pickle are sent separately.
         """
         name = printable(name_of(function))
         try:
@@ -396,7 +403,10 @@ class _Kept:
 
 
 def _by_name(kept: FunctionType) -> Callable[[FunctionType], bool]:
-    """Return a test for a function that is this one, and can still be imported."""
+    """Return a test of whether a function may reuse the pickle that only names `kept`.
+
+    It may if it is the same function, and can still be imported under that name.
+    """
     module = sys.modules[kept.__module__]
 
     def is_for(function: FunctionType) -> bool:
@@ -411,10 +421,11 @@ def _by_name(kept: FunctionType) -> Callable[[FunctionType], bool]:
 
 
 def _by_value(kept: FunctionType) -> Callable[[FunctionType], bool]:
-    """Return a test for a function that has the same parts as this one has now.
+    """Return a test of whether a function may reuse the pickle with the code of `kept`.
 
-    A function that is created repeatedly, such as a lambda in a loop, is a new object with the
-    same code. The test keeps that code alive, so that its id is not reused.
+    It may if it has the same code, name, namespace, annotations, defaults, attributes and
+    closure values as `kept` has now. So a lambda in a loop, which is a new object each time, is
+    pickled only once. The test keeps that code alive, so that its id is not reused.
     """
     code, names, name = kept.__code__, kept.__globals__, (kept.__qualname__, kept.__module__)
     own, annotations = own_parts(kept), dict(evaluated(kept))

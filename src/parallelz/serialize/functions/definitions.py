@@ -77,7 +77,12 @@ FRAMES = "frames"
 
 
 class Definition(msgspec.Struct, frozen=True, gc=False):
-    """A pickled function, or a large value."""
+    """A pickled function, or a large value.
+
+    It is sent once over a connection, and later tasks name it only by its `digest`. `payload`
+    is the pickle, and `name` is for messages. `parts` are the large values that it reads, which
+    are sent separately and before it.
+    """
 
     digest: Digest
     name: str
@@ -143,7 +148,11 @@ def _with_frames(data: bytes, digests: Sequence[Digest]) -> Payload:
 
 
 def parts_of(graphs: Iterable[Graph]) -> list[Definition]:
-    """Return the definitions of the large values among `graphs`, which are sent first."""
+    """Return the pickles of those values that must be sent ahead of their function.
+
+    `graphs` are the separately pickled values of a function or call. The small ones are left
+    out, because they travel inside its pickle.
+    """
     return [each.part.definition for each in graphs if isinstance(each.part, GraphPart)]
 
 
@@ -212,14 +221,21 @@ def frames_apart(
 
 
 def with_arguments(definition: Definition, arguments: Sequence[Definition]) -> Definition:
-    """Return the definition of the same function, with these large arguments as parts."""
+    """Return a pickled function with large arguments of its calls attached to it.
+
+    The `arguments` are then sent once, ahead of the function, and each call names them only by
+    their digests.
+    """
     parts = {part.digest: part for part in (*definition.parts, *arguments)}
     digest = define("", Payload(definition.digest + b"".join(parts), ())).digest
     return msgspec.structs.replace(definition, digest=digest, parts=tuple(parts.values()))
 
 
 def with_classes(definition: Definition, classes: Iterable[PickledClass]) -> Definition:
-    """Return the definition of the same function, with the classes of its arguments."""
+    """Wrap a pickled function with the pickles of the classes that its arguments need.
+
+    Each class is then sent once with the function, and not with every call.
+    """
     brought = [(each.digest, each.data) for each in classes]
     return _wrapped(definition, partial(_WithClasses, brought), definition.parts)
 
@@ -238,8 +254,9 @@ def with_loop_mode(
 ) -> Definition:
     """Wrap a pickled function so that its tasks run as those of `parallelz.map` do.
 
-    They run in `LOOP_MODE`. The globals in `assigned` get the program's values again, once for
-    each `map_id`.
+    They run in `LOOP_MODE`, to give what a plain loop gives. `assigned` names globals that
+    tasks may assign. Engines reset these to the program's values once for each `map_id`, so
+    that a map does not see what an earlier one has left there.
     """
     wrap = partial(_WithLoopMode, sorted(assigned), map_id if assigned else "")
     return _wrapped(definition, wrap, definition.parts)
@@ -276,14 +293,23 @@ def with_rows(
 def with_patch(
     definition: Definition, patch: object, parts: Iterable[Definition]
 ) -> Definition:
-    """Return the definition of the same function, with the changes to the user's modules."""
+    """Wrap a pickled function with the changes that its program has made to modules.
+
+    An engine applies the `patch`, such as ``config.N = 5``, before it runs the function.
+    `parts` are the large values in the patch, which are sent separately.
+    """
     return _wrapped(definition, partial(_WithPatch, patch), (*definition.parts, *parts))
 
 
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
-    """Return the definition of the same function, with the user's modules that it needs."""
+    """Wrap a pickled function with the sources of the user's modules that it needs.
+
+    An engine makes them importable before it unpickles the function. If they are large,
+    `modules` is a stand-in for them. `parts` lists everything that is sent separately for the
+    result.
+    """
     return _wrapped(definition, partial(_WithModules, modules), parts)
 
 
@@ -312,7 +338,11 @@ class _WithPatch(NamedTuple):
 
 
 class _Observed(NamedTuple):
-    """A pickled function whose tasks report what they use."""
+    """A pickled function whose tasks report the files that they use, for the cache.
+
+    `expected` is what the client assumes about the engines, in serialized form. `data` and
+    `buffers` are the function's pickle.
+    """
 
     expected: bytes
     data: bytes
@@ -320,7 +350,10 @@ class _Observed(NamedTuple):
 
 
 class _WithProgramSeeds(NamedTuple):
-    """A pickled function whose program has seeded the generators of these modules."""
+    """A pickled function, and the modules whose random generators its program has seeded.
+
+    Engines warn if a task draws from one of these, because the seed does not reach them.
+    """
 
     modules: Sequence[str]
     data: bytes
@@ -328,7 +361,11 @@ class _WithProgramSeeds(NamedTuple):
 
 
 class _WithLoopMode(NamedTuple):
-    """A pickled function of `parallelz.map`."""
+    """A pickled function, marked so that its tasks run as those of `parallelz.map` do.
+
+    `assigned` names the globals that engines reset to the program's values, once for each
+    `map_id`. `data` and `buffers` are the function's pickle.
+    """
 
     assigned: Sequence[str]
     map_id: str  # only changes the digest, so that engines load it again
@@ -340,7 +377,11 @@ _ForLoop = _WithLoopMode  # its name in the pickles of 0.6.0
 
 
 class _WithRows(NamedTuple):
-    """A pickled function, and where its tasks find their arguments."""
+    """A pickled function of a map, with the data from which tasks build their arguments.
+
+    `source` has the map's inputs or the values that its items share, so a call needs only an
+    index or placeholders. `data` and `buffers` are the function's pickle.
+    """
 
     source: RowSource
     data: bytes
@@ -379,7 +420,10 @@ class Setups(Protocol):
 
 
 class DefinedFunction:
-    """A definition on the engine, which is unpickled at its first use.
+    """A pickled function or large value that an engine has received and keeps for tasks.
+
+    It is unpickled at its first use. For a function, `resolve` also puts in place what came
+    with it: the user's modules, initializers and globals.
 
     Attributes
     ----------
@@ -594,7 +638,11 @@ class DefinedFunction:
     def _prepare_copies(
         self, loaded: object, pickled: Payload, wrapped: Copyable | None
     ) -> None:
-        """Keep what `_load_again` needs to give each further task its own function."""
+        """Keep a function's pickle, so that each further task can get a fresh copy from it.
+
+        Otherwise a task would see what an earlier one has changed in the closure or the bound
+        object. `loaded` is the first copy, and `wrapped` may offer a faster way to make more.
+        """
         self._again = _copied_on_write(pickled)
         self._carries_globals = _overlaps(loaded, self._globals.injected.values())
         namespace = self._injected_globals.namespace
@@ -721,7 +769,10 @@ def _writes(function: object) -> bool:
 
 
 def _is_small(pickled: Payload) -> bool:
-    """Whether unpickling costs little; the memory of large arrays does not count."""
+    """Return whether a pickle is small enough to be unpickled again for each task.
+
+    The memory of large arrays does not count.
+    """
     return _block_of(pickled).nbytes <= VALUE_BYTES_MAX
 
 
@@ -731,7 +782,9 @@ def _block_of(pickled: Payload) -> memoryview:
 
 
 class FunctionTable:
-    """The functions that an engine knows.
+    """The pickled functions that an engine has received, by their digests.
+
+    A function is sent only once, and later tasks name it by that digest.
 
     Parameters
     ----------
@@ -777,9 +830,11 @@ class FunctionTable:
 
 
 class Copyable:
-    """A callable object, its by-value code, and a second pickle of it that refers to the code.
+    """Wraps a callable object so that an engine can copy it quickly for each task.
 
-    Unpickling by-value code takes many times as long as unpickling a small object.
+    Unpickling its classes and functions takes many times as long as unpickling a small object.
+    So all copies share these (`code`), and are made from a second pickle (`data` and `buffers`)
+    that only refers to them.
     """
 
     def __init__(
@@ -794,7 +849,11 @@ class Copyable:
         return (Copyable, (self.function, self._code, data, *buffers))
 
     def can_share_code(self, namespace: dict[str, object]) -> bool:
-        """Return whether the code carries no data and has no globals except `namespace`."""
+        """Return whether all copies of the object may use the same functions and classes.
+
+        They may if no function holds data that a task could change, and each has `namespace`,
+        that of the engine, as its globals.
+        """
         return all(
             isinstance(each, type)
             or (getattr(each, "__globals__", None) is namespace and not may_change(each))

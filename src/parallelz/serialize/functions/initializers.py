@@ -48,9 +48,11 @@ class Step(NamedTuple):
 
 
 class WithSteps(NamedTuple):
-    """A pickled function, and the steps that must run before it is unpickled.
+    """A pickled function, and the initializers that must run before it is unpickled.
 
-    The function may have further steps, whose values win over those of the outer ones.
+    Each initializer or persistent push is a *step*. They travel with the function, so any
+    engine that gets a task can set itself up. The function may be wrapped in further steps,
+    whose values win over those of the outer ones.
 
     Attributes
     ----------
@@ -89,7 +91,11 @@ def _load(
 
 
 def given_to(function: object, args: Sequence[object]) -> list[object]:
-    """Return the arguments of a call, with those of a partial and the object of a method."""
+    """Return the arguments of a call, with those of a partial and the object of a method.
+
+    These are the objects that an initializer gets, and may change. The list starts with the
+    object of a method, or else with the function itself.
+    """
     if type(function) is partial:
         return given_to(function.func, [*function.args, *function.keywords.values(), *args])
     is_method = type(function) in (MethodType, BuiltinFunctionType)

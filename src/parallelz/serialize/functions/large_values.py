@@ -25,7 +25,11 @@ ARGUMENT = "argument"
 
 
 class LargeValues:
-    """Creates the definitions of large values.
+    """Gives large pickled values the digests under which they are sent only once.
+
+    The result is a *definition*: the pickle with its digest. If a value still equals the copy
+    that was sent earlier, that copy and its digest are reused, because comparing is faster than
+    hashing.
 
     Parameters
     ----------
@@ -39,7 +43,11 @@ class LargeValues:
         self._sent: LRU[tuple[str, int], Digest] = LRU(REMEMBERED_COUNT_MAX)
 
     def of_global(self, value: object, pickled: Payload) -> Definition:
-        """Return the definition of a global value in its current state."""
+        """Return a large global's pickle with its digest; reuse the sent one if it is equal.
+
+        `pickled` is the present pickle of `value`. An unchanged value is thus neither hashed
+        nor sent again.
+        """
         key = ("data", id(value))
         return self._unchanged(key, pickled) or self._new(key, pickled)
 
@@ -55,7 +63,11 @@ class LargeValues:
         return self._unchanged(key, frames) or self._new(key, frames)
 
     def of_argument(self, value: object, pickled: Payload) -> Definition:
-        """Return the definition of an argument in its current state."""
+        """Return a large argument's pickle with its digest; reuse the sent one if equal.
+
+        `pickled` is the present pickle of `value`. An argument that several calls get is thus
+        sent only once.
+        """
         key = (ARGUMENT, id(value))
         return self._unchanged(key, pickled) or self._new(key, pickled)
 

@@ -149,7 +149,11 @@ def _other_members(known: Members, pickler: pickle.Pickler, file: io.BytesIO) ->
 
 
 class Graph(Variable):
-    """A value that is pickled separately; it arrives as a `Variable`.
+    """A global or large argument with a pickle of its own, so that engines can reuse it.
+
+    Its *members* are the mutable objects inside it. Other pickles refer to these by *links*
+    instead of copying them, so an optimizer still refers to its model on the engine. It arrives
+    there as a `Variable`.
 
     Parameters
     ----------
@@ -266,7 +270,11 @@ class Splitter:
         apart: Iterable[object] = (),
         known: Sequence[Summary] = (),
     ) -> tuple[Payload, list[Graph]]:
-        """Pickle an object; return the pickle and the graphs in it.
+        """Pickle a function or call, with a separate pickle for each of its global values.
+
+        Return the main pickle and the separate ones (the *graphs*). `place` is called with each
+        graph, and returns a stand-in if that is to be sent ahead, or None to keep it inside the
+        main pickle.
 
         Parameters
         ----------
@@ -347,7 +355,11 @@ class Splitter:
         return variables.reset_count != first
 
     def note(self, function: FunctionType) -> None:
-        """Record a function that is pickled by value."""
+        """Record a function that is pickled by value.
+
+        Its code shows later whether tasks may change a global, and so whether engines need a
+        fresh copy of that global when the function is redefined.
+        """
         self._functions[function] = None
 
     def value(self, value: object, *, is_of_main: bool) -> object:

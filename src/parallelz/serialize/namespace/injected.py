@@ -30,7 +30,11 @@ _HOME_OF_EXIT = "IPython.core.autocall"  # and of `quit`; users may have set the
 
 
 class Globals(NamedTuple):
-    """Values that were sent with a function and its helpers, and why others were not."""
+    """The global variables that came to an engine with a function and its helpers.
+
+    `injected` has their values by name. `withheld` has, for each global that was not sent, the
+    reason, or "" if the program has no such variable.
+    """
 
     injected: dict[str, object]  # also `Restored`, under keys that are not names
     withheld: dict[str, str]  # reasons; "": the program has no such variable
@@ -73,7 +77,11 @@ class Binding(NamedTuple):
         return not self.is_set or self.program == _NO_PROGRAM
 
     def as_fallback(self) -> Binding:
-        """Return a binding that only counts for functions that bring no value of this name."""
+        """Return this global's value, marked so that any function's own value hides it.
+
+        That is how the globals of one client's initializers stay visible to other clients,
+        without overriding theirs.
+        """
         return self._replace(program=_NO_PROGRAM) if self.is_set else self
 
 
@@ -89,7 +97,12 @@ class Scope(NamedTuple):
 
 
 class InjectedGlobals:
-    """The names in a namespace that came with functions, as opposed to those set by users."""
+    """Sets the globals that functions bring to an engine, and tracks who has set each one.
+
+    A global that came with a function is *injected*, and a later function may replace it. One
+    that the user has set in `namespace`, as by `push`, takes precedence over what that
+    program's functions bring.
+    """
 
     def __init__(self, namespace: dict[str, object]) -> None:
         self.namespace = namespace
@@ -277,7 +290,10 @@ class InjectedGlobals:
             self.collected = before
 
     def inject(self, values: Mapping[str, object]) -> None:
-        """Assign these names, except those that the user has set."""
+        """Set the globals that came with a function, unless the user has set them here.
+
+        A value that another program or IPython has set is hidden for the time being.
+        """
         for name, sent in values.items():
             if type(sent) is Restored:
                 sent.restore()
@@ -331,11 +347,14 @@ class InjectedGlobals:
                 del self.namespace[name]
 
     def explain(self, reasons: Mapping[str, str]) -> None:
-        """Record why these names were not sent with a function of another module."""
+        """Record why these names were not sent with a function of another module.
+
+        If the function then raises NameError, `hint` gives the user that reason.
+        """
         self._withheld.update(reasons)
 
     def renew(self, name: str, value: object) -> None:
-        """Replace a value with its newer version, even if the user has set it."""
+        """Replace a global with its version from a reloaded module, even if the user set it."""
         if self._injected.get(name, MISSING) is self.namespace.get(name):
             self._injected[name] = value
         self.namespace[name] = value

@@ -29,7 +29,10 @@ COPY = "copy"
 
 @dataclass(eq=False, repr=False)
 class Variable:
-    """The value of a global variable, and its version.
+    """The value of a global that is sent with functions, and the version of that value.
+
+    An engine keeps only the first copy of each version. So all functions that read the global
+    see one object there, with the changes that tasks have made.
 
     Attributes
     ----------
@@ -64,7 +67,11 @@ def can_change(value: object) -> bool:
 
 
 class Writers(NamedTuple):
-    """The code that is sent with a value, by name, and whether it may change the value."""
+    """The functions that are sent with a global, and whether they may change its value.
+
+    `code` has their code by name. If the user redefines such a function, what it has stored in
+    the engines' copy is stale, so they get a fresh one.
+    """
 
     code: Mapping[str, object]
     may_write: bool

@@ -19,7 +19,9 @@ from parallelz.serialize.payload import JOINT, Call, Payload
 
 
 class CallLoader:
-    """Unpickles calls on a client. Large arguments that they have shared stay shared.
+    """Unpickles the arguments of stored calls, so that they can go to another function.
+
+    This runs on a client. A large argument that several calls have shared is loaded only once.
 
     Attributes
     ----------
@@ -33,7 +35,11 @@ class CallLoader:
         self._classes: dict[Digest, list[BroughtClass]] = {}  # keeps them available
 
     def load(self, definition: Definition, pickled: Payload) -> Call:
-        """Return a call that was pickled for this definition."""
+        """Unpickle the arguments of a stored call, without loading its function.
+
+        `definition` is that pickled function. It has the classes and the large arguments to
+        which the call may refer.
+        """
         injected_globals = current_injected_globals()
         if definition.digest not in self._classes:
             self._classes[definition.digest] = [

@@ -33,7 +33,12 @@ _Assigned = Mapping[str, frozenset[str]]
 
 @dataclass(frozen=True, eq=False)
 class Outline:
-    """What a class must be like to take the place of a stored one."""
+    """Describes a stored class, to decide whether a class of this program can replace it.
+
+    It is read from a pickle without creating the class. `assigned` has the attributes that each
+    method sets, and `members` the pickled values of an enumeration. A class fits if it keeps
+    the same data in the same way; its methods may differ.
+    """
 
     id: str  # see `class_states`
     module: str | None

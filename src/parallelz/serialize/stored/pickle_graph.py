@@ -63,7 +63,10 @@ class Node:
 
 
 class PickleGraph:
-    """The objects of a pickle, which is parsed only as far as necessary.
+    """Parses a pickle into a graph of its objects, without running any of its code.
+
+    So a stored class can be inspected, or cut out and replaced. The pickle is parsed only as
+    far as necessary.
 
     Attributes
     ----------

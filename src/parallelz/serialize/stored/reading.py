@@ -137,7 +137,9 @@ _misfit = functools.lru_cache(KEPT_COUNT_MAX)(Outline.misfit)
 
 
 class _Unpickler(pickle.Unpickler):
-    """Intercepts the three functions with which pickles create classes.
+    """An unpickler that puts this program's classes in the place of stored ones that fit.
+
+    For that, it intercepts the three functions with which pickles create classes.
 
     Attributes
     ----------
