@@ -83,7 +83,11 @@ class ProcessId(msgspec.Struct, frozen=True):
 
 
 class LaunchedFacts(msgspec.Struct, frozen=True):
-    """The entry of a launcher in the cluster file."""
+    """The cluster file's entry for a controller, a set of engines or a watcher process.
+
+    It has what another process needs to find and stop them, such as a pid or the ids of jobs.
+    `launcher` is a short name, such as ``local`` or ``slurm``.
+    """
 
     launcher: str
     pid: int  # 0: it has no process on this host
@@ -100,7 +104,10 @@ class _Versioned(msgspec.Struct):
 
 
 class ClusterFacts(msgspec.Struct):
-    """The content of a cluster file."""
+    """The content of a cluster file, which lists the host and processes of a running cluster.
+
+    With this JSON file in the profile, other programs find, inspect and stop the cluster.
+    """
 
     cluster_id: str
     profile_dir: str
@@ -483,7 +490,7 @@ def _read_shared(path: Path) -> bytes:
 
 
 def write(path: Path, facts: ClusterFacts, *, is_new: bool = False) -> None:
-    """Write a cluster file atomically, readable by its owner only.
+    """Write `facts` to the cluster file `path` atomically, readable by its owner only.
 
     If the disk is full, overwrite the existing file, which has spare room. So a cluster can
     still be stopped, and its controller restarted.
@@ -560,6 +567,10 @@ def claim(
     profile_dir: Path, cluster_id: str, *, socket_dir: str, keeps_files: bool = False
 ) -> bool:
     """Claim the id of a cluster that this process is about to start.
+
+    This writes the cluster file, with this process as the owner, so that no other cluster of
+    the profile can take the id. What a dead cluster with this id has left is cleaned up first.
+    `socket_dir` distinguishes the new cluster from earlier and later ones.
 
     Parameters
     ----------

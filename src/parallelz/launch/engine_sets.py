@@ -39,7 +39,10 @@ class EngineSets:
         return dict(self._sets)
 
     def chosen(self, set_id: str | None) -> dict[str, EngineSet]:
-        """Return one set, or all sets for None."""
+        """Return the set of engines with this id, or all sets for None, as a dict by id.
+
+        Raise ClusterError if there is no such set.
+        """
         if set_id is None:
             return self.by_id()
         if set_id not in self._sets:
@@ -57,7 +60,7 @@ class EngineSets:
                 self._sets[set_id] = launcher.from_facts(launched, place, set_id=set_id)
 
     def adopt(self) -> None:
-        """Treat all sets as if this process had started them."""
+        """Take over the engines of a process that is gone, to replace their batch jobs."""
         self._own = self.by_id()
         for engines in self._own.values():
             engines.adopt()
@@ -226,7 +229,11 @@ class EngineSets:
     # -- what to expect ----------------------------------------------------------------------
 
     def may_get_engines(self, present_count: int = 0) -> bool:
-        """Return whether more engines may join, given how many are present."""
+        """Return whether more engines may join, besides the `present_count` that have joined.
+
+        That is so if the running sets have more engines in all, or if a batch job that has
+        ended may be replaced.
+        """
         if any(not present_count or is_special(each) for each in self.replaceable().values()):
             return True
         running = (engines for engines in self.by_id().values() if engines.state != "after")
@@ -258,7 +265,11 @@ class EngineSets:
 def default_count(
     launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
 ) -> int:
-    """Return the default number of engines."""
+    """Return how many engines to start if the user has given no number.
+
+    With `gpus_per_engine`, the launchers ``local`` and ``srun`` start as many as there are GPUs
+    for. Otherwise the launcher decides, for example one per core.
+    """
     if launcher in ("local", "srun") and options.gpus_per_engine:
         from parallelz.launch import srun  # slow, and rarely needed
 
@@ -309,5 +320,8 @@ def check_request(
 
 
 def is_special(engines: EngineSet) -> bool:
-    """Return whether the engines of a set may be able to run tasks that others cannot."""
+    """Return whether a set's engines have labels or resources, which tasks may require.
+
+    If such a set is lost, the cluster's other engines may be unable to run those tasks.
+    """
     return bool(engines.options.labels or engines.options.offered_resources)

@@ -51,6 +51,9 @@ def exclusive(path: Path) -> Iterator[None]:
 def hold(path: Path) -> int | None:
     """Take a shared lock on a file, which is created if necessary.
 
+    A cluster's processes keep such a lock while they exist. Other hosts that share the
+    directory test it with `is_held`, to learn whether the cluster is alive.
+
     Returns
     -------
     int or None

@@ -61,18 +61,31 @@ class Fork(Protocol):
     """
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
-        """Fork a controller that keeps these descriptors."""
+        """Start the controller as a fork of this process, and return its pid.
+
+        `arguments` are those of its command line, `log` is the descriptor for its output, and
+        `fds` are further descriptors that stay open in it.
+        """
         ...
 
     def supervisor(
         self, arguments: Sequence[str], log: int, variables: Mapping[str, str], n: int
     ) -> int:
-        """Fork the supervisor of `n` engines, with more environment variables."""
+        """Fork the process that starts and supervises `n` engines, and return its pid.
+
+        `arguments` are those of its command line, `log` is the descriptor for its output, and
+        `variables` are added to its environment.
+        """
         ...
 
 
 class LaunchContext(NamedTuple):
-    """The cluster of a launcher, and whether it ends with this process."""
+    """Tells a launcher which cluster its processes belong to, and how to start them.
+
+    `profile_dir`, `cluster_id` and `socket_dir` identify the cluster. The processes end with
+    the process `parent_pid`, unless that is None. Engines start in `directory`. If `fork` is
+    given, it starts local processes as forks instead of new programs.
+    """
 
     profile_dir: Path
     cluster_id: str
@@ -435,7 +448,10 @@ def engines_command(
 
 
 def launcher_row(part: str, launcher: Launcher) -> dict[str, object]:
-    """Return the row of a table for one part of a cluster."""
+    """Return a row for the table that notebooks show for a `Cluster`: state, size and log.
+
+    `part` names what `launcher` runs, such as "controller" or "engine set 1".
+    """
     return {
         "part": part,
         "state": {"before": "not started", "after": "ended"}.get(launcher.state, "running"),

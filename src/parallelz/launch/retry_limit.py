@@ -31,11 +31,14 @@ class Attempts:
         self._finished_count = finished_count
 
     def note_refusal(self) -> None:
-        """Count a job that was not accepted."""
+        """Count a refused submission as one more wasted job, towards the limit for retries."""
         self.wasted_count += 1
 
     def why_exhausted(self, limit: int) -> str:
-        """Return why no further job may be submitted, or ""."""
+        """Return a message if more than `limit` jobs in a row were wasted, and otherwise "".
+
+        The caller then submits no further jobs, and shows the message as the reason.
+        """
         if self.wasted_count <= limit:
             return ""
         return (

@@ -24,7 +24,7 @@ class OnAnotherNode(ClusterError):
 
 
 def find_cluster(profile: str, profile_dir: str, cluster_id: str) -> ConnectionInfo:
-    """Return the connection info for clients.
+    """Return the connection info of a cluster here, for a client that has logged in by SSH.
 
     Raises
     ------
@@ -52,7 +52,11 @@ def find_cluster(profile: str, profile_dir: str, cluster_id: str) -> ConnectionI
 def connect_to_controller(
     profile: str, profile_dir: str, cluster_id: str, token: str
 ) -> socket.socket:
-    """Connect to the cluster that has this token; raise ConnectionFileError if it has ended."""
+    """Return a socket to a cluster's controller, for a client that has logged in by SSH.
+
+    `token` comes from the client's connection info, and tells its cluster from a later one with
+    the same id. Raise ConnectionFileError if that cluster has ended.
+    """
     info = _running(profile, profile_dir, cluster_id)
     if info is None or info.token != token:
         raise ConnectionFileError(f"the cluster has ended; {_SAVED}")

@@ -42,7 +42,11 @@ ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 class ControllerInJob(LaunchedController, BatchJobs):
-    """A controller in a job; a subclass defines the job."""
+    """The base of launchers that run the controller in a batch job or a Kubernetes pod.
+
+    It submits the job, and waits until the controller can be reached. A subclass supplies the
+    job's script.
+    """
 
     ready_check_period_s = 0.1  # a file from another host can only be polled
 
@@ -75,7 +79,11 @@ class ControllerInJob(LaunchedController, BatchJobs):
             ).start()
 
     def _send_heartbeat(self) -> None:
-        """Tell the job that this process is still alive."""
+        """Tell the job that this process is still alive.
+
+        If these heartbeats stop, the job ends its controller, so that a killed program leaves
+        no cluster behind.
+        """
         raise NotImplementedError
 
     def _send_heartbeats(self) -> None:

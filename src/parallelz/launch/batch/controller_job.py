@@ -71,7 +71,11 @@ class OwnerFile:
 
 
 class JobController(LocalController):
-    """A controller in a job, whose cluster file belongs to the submitting host."""
+    """Runs and restarts the controller as a child process, from inside its batch job.
+
+    It does not record restarts in the cluster file, which lists the job and not its processes.
+    `runtime_dir` is the directory for the controller's socket on this host.
+    """
 
     _module = "parallelz.controller.process"
 
@@ -108,7 +112,10 @@ def serve(
     owner: OwnerFile | None,
     given: ClusterSecrets | None = None,
 ) -> int:
-    """Run a controller until it ends; return the exit status.
+    """Inside a batch job, write the connection files and run the controller until it ends.
+
+    Return the exit status. `place` identifies the cluster. If `owner` is given, the controller
+    is stopped when the program that has submitted the job no longer sends heartbeats.
 
     Parameters
     ----------

@@ -64,7 +64,11 @@ _queue_of = cache(BatchQueue)
 
 
 class BatchJobs(Launcher):
-    """The base of launchers whose jobs run on one system, which a subclass names."""
+    """The base of launchers that submit jobs to a batch system, track them and cancel them.
+
+    A subclass names the system, such as Slurm, and supplies the scripts, which run either
+    engines or a controller.
+    """
 
     system: JobSystem
     queue: BatchQueue
@@ -103,7 +107,7 @@ class BatchJobs(Launcher):
 
     @classmethod
     def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
-        """Return the queue of jobs that were submitted with these options."""
+        """Return the object that submits, polls and cancels jobs with these options."""
         return cls.queue
 
     @classmethod
@@ -190,7 +194,10 @@ class BatchJobs(Launcher):
         return self._log_dir / f"job-{number}{self.system.suffix}"
 
     def _hand_over(self, variables: Mapping[str, str]) -> None:
-        """Store the private variables where only the jobs find them."""
+        """Store environment variables that may be secret in a private file for the jobs.
+
+        Some batch systems would show them to all users if they were submitted with the job.
+        """
         if variables:
             write_private(self._variables_file, variables)
 
@@ -224,7 +231,11 @@ class BatchJobs(Launcher):
         return [job_id for job_id, job in self._jobs.items() if job.state != "ended"]
 
     def take(self, job_id: str, job: Job) -> None:
-        """Update the state of a job."""
+        """Store the state `job` that a poll of the batch system has found for one of our jobs.
+
+        Warn if the job has become unable to start. When the last job has ended, mark the
+        launcher as ended.
+        """
         if job.is_stuck and not self._jobs[job_id].is_stuck:
             logger.warning("! %s", self._why_not_running(job_id, job))
         if UNSEEN in job.why and not self.is_stopping:
@@ -300,7 +311,11 @@ class BatchJobs(Launcher):
             )
 
     def _cancel_unseen(self) -> None:
-        """Cancel jobs whose end was only inferred, in case they are merely hidden."""
+        """Cancel jobs that count as ended only because the batch system no longer lists them.
+
+        They may merely be hidden, and would then keep using the allocation. Errors are ignored,
+        because usually they are really gone.
+        """
         job_ids, self._unseen = self._unseen, []
         with contextlib.suppress(QueueError):  # usually they are really gone
             self.queue.cancel(job_ids)
@@ -501,7 +516,7 @@ class JobEngines(EngineSet, BatchJobs):
 
     @property
     def resubmit_limit(self) -> int:
-        """How many jobs in a row may be submitted without success."""
+        """How many replacement jobs in a row may fail or finish no task, before we give up."""
         return getattr(self._config, "resubmit_limit", 0)
 
     @property
@@ -516,7 +531,11 @@ class JobEngines(EngineSet, BatchJobs):
         return any(slot.has_failed for slot in self._slots)
 
     def is_system_up(self) -> bool:
-        """Return whether the batch system answers a query now."""
+        """Return whether the batch system answers a query now.
+
+        A refused submission counts towards `resubmit_limit` only then, so that an outage does
+        not use up the attempts.
+        """
         try:
             self.queue.ask(list(self._jobs)[:1] or ["1"])  # any id will do
         except QueueError:
@@ -602,7 +621,10 @@ class JobEngines(EngineSet, BatchJobs):
             return super().explain_end()
 
     def shortfall(self) -> str:
-        """Return which jobs have ended while others run; "": none."""
+        """Return a message on how jobs of this set have ended, which explains missing engines.
+
+        Return "" if none has ended, or if the set is being stopped on purpose.
+        """
         if self.is_stopping:
             return ""
         with self._changing:

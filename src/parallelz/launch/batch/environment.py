@@ -61,7 +61,11 @@ _SECRET = re.compile(
 
 
 def inherited_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return all variables except our secrets, and those of an enclosing job."""
+    """Return the environment variables that a new batch job may inherit from this process.
+
+    This leaves out parallelz's own secrets. It also leaves out variables that describe the job
+    in which this process may be running, because they would be wrong for the new job.
+    """
     ours = chosen_variables(environ, ("PARALLELZ_*",))
     left_out = [*_OF_ONE_JOB, *filter(_SECRET.search, ours)]
     if any(name in environ for name in _JOB_MARKS):
@@ -71,7 +75,10 @@ def inherited_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def public_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return those of the `inherited_variables` that every user may see."""
+    """Return the environment variables to submit with a job if all users can see them.
+
+    These are only known ones, such as ``PATH``, whose names do not suggest a secret.
+    """
     public = chosen_variables(inherited_variables(environ), PUBLIC_VARIABLES)
     return {name: text for name, text in public.items() if not _SECRET.search(name)}
 
@@ -104,7 +111,10 @@ def _matches(name: str, patterns: Iterable[str]) -> bool:
 
 
 def private_file(profile_dir: Path, cluster_id: str, name: str) -> Path:
-    """Return the path of the file for the variables of one set of jobs."""
+    """Return the path of the shell script that passes secret environment variables to jobs.
+
+    `name` identifies the jobs within their cluster, for example ``engines-1``.
+    """
     return settings.job_secrets_dir(profile_dir, cluster_id) / f"{name}.sh"
 
 

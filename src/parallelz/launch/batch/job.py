@@ -117,7 +117,10 @@ class BatchControllerOptions(JobOptions, frozen=True):
 
 
 def spread(n: int, nodes: int) -> list[int]:
-    """Return how many engines each job gets, the first ones one more if it is uneven."""
+    """Divide `n` engines evenly among at most `nodes` jobs; return the number for each job.
+
+    For example, 5 engines in 2 jobs give ``[3, 2]``.
+    """
     count = min(n, nodes)
     each, more = divmod(n, count)
     return [each + 1] * more + [each] * (count - more)
@@ -266,7 +269,11 @@ def script_of(
 def _own_directives(
     system: BatchSystem, options: BatchOptions | BatchControllerOptions
 ) -> list[str]:
-    """Return the user's lines, with directives first: systems stop at the first command."""
+    """Return the lines that the user's option `directives` adds to a job script.
+
+    A bare flag such as ``--qos=long`` gets the system's prefix, such as ``#SBATCH``. Directives
+    come before other lines, because batch systems stop reading them at the first command.
+    """
     text = "\n".join(
         f"{system.prefix} {line}" if line.lstrip().startswith("-") else line
         for line in options.directives
@@ -275,7 +282,10 @@ def _own_directives(
 
 
 def _own_walltime_s(system: BatchSystem, options: BatchOptions) -> int:
-    """Return the time limit in the user's directives; 0: none."""
+    """Return the time limit in seconds that the user's directives or template set; 0 if none.
+
+    The engines need it to stop accepting tasks shortly before their job is killed.
+    """
     lines = _own_directives(system, options)
     text = template_text(options.template) if options.template else "\n".join(lines)
     limits = _TIME_REQUEST.findall(text)

@@ -54,7 +54,10 @@ class PBS(BatchSystem):
         return [f"{self.prefix} {line}" for line in lines]
 
     def advice(self, refusal: str) -> str:
-        """Return advice for a refused job, or ""."""
+        """Return a hint for a job that qsub has refused with the message `refusal`, or "".
+
+        The hint is for users of Torque, which does not know the directive ``-l select``.
+        """
         if "select" not in refusal:
             return ""
         return "If this is Torque, which has no `-l select`, use the template in docs/batch.md."

@@ -70,7 +70,11 @@ class JobHolder(Protocol):
 
 
 class BatchQueue:
-    """All submissions and queries of this process to one batch system."""
+    """Submits, polls and cancels this process's jobs in one batch system, such as Slurm.
+
+    All launchers share it, so one thread asks about all their jobs at once, and the system's
+    daemons get few queries.
+    """
 
     def __init__(self, system: JobSystem) -> None:
         self.system = system
@@ -218,7 +222,11 @@ class BatchQueue:
         )
 
     def _note_answer(self, error: str) -> None:
-        """Record why a query has failed; "": it has not."""
+        """Record the outcome of a query to the batch system: its `error`, or "" for a success.
+
+        After several failures in a row, no jobs are submitted until a query succeeds. Both
+        changes are logged.
+        """
         with self._changed:
             name, was_open = self.system.name, self.is_open
             self._failure_count = self._failure_count + 1 if error else 0
@@ -261,7 +269,11 @@ class BatchQueue:
         return job_id
 
     def _find_submitted(self, system: BatchSystem, path: str, error: QueueError) -> str:
-        """Return the id of a job whose submission got no answer, or raise QueueError."""
+        """Find a job whose submission has timed out, but may have been accepted; return its id.
+
+        The job is recognized by `path`, its script. If it is not found, raise QueueError with
+        the submission's `error`, and advice to look for the job by hand.
+        """
         if command := system.find_command(user_name()):
             with contextlib.suppress(QueueError):  # the first error says more
                 if job_id := self.query(command, lambda output: system.found(output, path)):
@@ -289,7 +301,10 @@ class BatchQueue:
         self.hurry()
 
     def hurry(self) -> None:
-        """Query soon, because something is about to change."""
+        """Poll the states of the jobs soon, for example because one was submitted or cancelled.
+
+        The pauses between polls otherwise grow to a minute.
+        """
         with self._changed:
             self._period_s = PERIOD_FIRST_S
             self._changed.notify_all()

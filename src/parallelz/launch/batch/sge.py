@@ -60,7 +60,11 @@ class SGE(BatchSystem):
         return [f"{self.prefix} {line}" for line in lines]
 
     def advice(self, refusal: str) -> str:
-        """Return advice for a refused job, or ""."""
+        """Return a hint for a job that qsub has refused with the message `refusal`, or "".
+
+        There are hints for sites that have other names for GPUs or for the parallel
+        environment.
+        """
         if 'unknown resource "gpu"' in refusal:
             return "Ask for GPUs in the option directives, by the name that `qconf -sc` lists."
         if "parallel environment" not in refusal:

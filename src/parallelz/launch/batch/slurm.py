@@ -174,7 +174,10 @@ class Slurm(BatchSystem):
         return found
 
     def find_command(self, user: str) -> list[str]:
-        """Return the command that lists jobs with their scripts."""
+        """Return the command that lists jobs with their scripts.
+
+        It serves to find a job of `user` whose submission has timed out without printing an id.
+        """
         which = ["--all", "--states=PENDING,CONFIGURING,RUNNING", f"--user={user}"]
         return ["squeue", "--noheader", *which, "--sort=i", "--format=%i|%o"]
 
@@ -187,7 +190,7 @@ class Slurm(BatchSystem):
         return {script: job_id for job_id, _, script in rows}.get(path, "")
 
     def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job."""
+        """Return the ``scontrol`` command that shows a job's state and paths."""
         which = ["--oneliner", self.listed_id(job_id)]
         return ["scontrol", *_cluster_of(job_id), "show", "job", *which]
 

@@ -21,7 +21,10 @@ _DAYS_AND_CLOCK = re.compile(r"(\d+)-(\d+)(?::(\d+)(?::(\d{2}))?)?")
 
 
 class Job(NamedTuple):
-    """The state of a job."""
+    """What a batch system reports about one job: its state, the reason, and its exit code.
+
+    `remedy` is advice for the user if the job asks for more than it can ever get.
+    """
 
     state: JobState
     why: str = ""  # why it waits, is held or has ended; "": unknown
@@ -30,7 +33,7 @@ class Job(NamedTuple):
 
     @property
     def is_stuck(self) -> bool:
-        """Whether it will not start unless somebody acts."""
+        """Whether the job will never start by itself, because it is held or asks too much."""
         return self.state == "held" or bool(self.remedy)
 
 
@@ -58,7 +61,10 @@ class Request(NamedTuple):
 
 
 class JobSystem(ABC):
-    """One system that runs jobs. Commands are lists of arguments."""
+    """The interface to a system such as Slurm: it builds commands, and parses their output.
+
+    It runs nothing itself; `BatchQueue` does that. Commands are lists of arguments.
+    """
 
     name: str
     suffix = ".sh"
@@ -105,11 +111,14 @@ class JobSystem(ABC):
         return found[-1] if found else None
 
     def by_server(self, job_ids: Sequence[str]) -> list[list[str]]:
-        """Divide jobs into groups that one command can address."""
+        """Group job ids by the server that manages them, because a command addresses only one.
+
+        By default, all are in one group. Slurm has a group for each of a site's clusters.
+        """
         return [list(job_ids)] if job_ids else []
 
     def listed_id(self, job_id: str) -> str:
-        """Return the key of a job in the result of `states`."""
+        """Return a job's id as the system's status command prints it; by default, `job_id`."""
         return job_id
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
@@ -128,7 +137,7 @@ class JobSystem(ABC):
         return ""
 
     def advice(self, refusal: str) -> str:
-        """Return advice for a refused job, or ""."""
+        """Return a hint on what to change, given the error message of a refused job; or ""."""
         return ""
 
     @abstractmethod
@@ -146,7 +155,11 @@ class JobSystem(ABC):
         """
 
     def knows_none(self, errors: str) -> bool:
-        """Return whether the status command failed only because jobs no longer exist."""
+        """Return whether the status command failed only because jobs no longer exist.
+
+        `errors` is what it has printed to stderr. Such a failure is a valid answer, and no
+        outage of the batch system.
+        """
         lines = [line for line in errors.splitlines() if line.strip()]
         return bool(lines) and all(any(text in line for text in self.gone) for line in lines)
 
@@ -162,7 +175,10 @@ class JobSystem(ABC):
         return None
 
     def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job, or []."""
+        """Return the command that shows the files of a job, or [].
+
+        Those paths tell our job from another one with the same id.
+        """
         return _for_job(self.describe, job_id)
 
     def why_commands(self, job_id: str) -> list[list[str]]:
@@ -195,7 +211,10 @@ class BatchSystem(JobSystem):
         """
 
     def find_command(self, user: str) -> list[str]:
-        """Return the command that lists jobs with their scripts; []: there is none."""
+        """Return the command that lists jobs with their scripts; []: there is none.
+
+        It serves to find a job whose submission has timed out without printing an id.
+        """
         return []
 
     def found(self, output: str, path: str) -> str:

@@ -36,7 +36,10 @@ c = get_config()  # noqa: F821 - traitlets defines it
 
 @functools.cache
 def classes_of(command: Command) -> dict[str, type[Configurable]]:
-    """Return the classes of all sections that a command uses, by name."""
+    """Return a traitlets class for each configuration section of a command, by section name.
+
+    traitlets needs these classes to check the values in configuration files, and to write help.
+    """
     return {name: _class(name, struct) for name, struct in sections_of(command).items()}
 
 

@@ -258,7 +258,10 @@ def _line_of(error: BaseException, path: Path) -> str:
 
 
 def _place(path: Path, section: str, option: str) -> str:
-    """Return the file and, if possible, the last line that sets an option."""
+    """Return where a configuration file sets an option, as ``path:line``, for a message.
+
+    If several lines set it, this is the last one. If none is found, return only the path.
+    """
     if _is_json(path):
         searched = re.compile(f'"{re.escape(option or section)}"')
     else:

@@ -53,7 +53,11 @@ def _queue(context: str, namespace: str) -> BatchQueue:
 
 
 class KubernetesJob(BatchJobs):
-    """One Job of Kubernetes with its Secret; a subclass defines what runs in the pods."""
+    """The base of launchers that run engines or a controller as a Job of Kubernetes.
+
+    It creates and deletes the Job, and a Secret that gives the pods their files and environment
+    variables. A subclass defines what runs in the pods.
+    """
 
     system: Kubernetes = Kubernetes()
     Options: ClassVar[type[PodOptions]]
@@ -62,7 +66,7 @@ class KubernetesJob(BatchJobs):
 
     @classmethod
     def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
-        """Return the queue of the namespace in these options."""
+        """Return the object that submits and polls Jobs in the namespace of these options."""
         return _queue(
             launcher_options.get("context", ""), launcher_options.get("namespace", "")
         )

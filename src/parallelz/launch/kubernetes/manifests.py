@@ -241,7 +241,10 @@ def _private_copy(name: str) -> str:
 
 
 def _resources(options: PodOptions, count: int, more: Mapping[str, int] | None = None) -> str:
-    """Return what `count` engines or controllers need, for the container."""
+    """Return the ``resources`` of a container with `count` engines or controllers, as JSON.
+
+    It requests their cores and memory. `more` has further limits, such as the number of GPUs.
+    """
     requests: dict[str, Any] = {"cpu": options.cores * count}
     limits: dict[str, Any] = dict(more or {})
     if options.memory:
@@ -274,7 +277,10 @@ def _filled(
 
 
 def secret_manifest(name: str, files: Mapping[str, str]) -> str:
-    """Return the Secret that the pods of a Job mount."""
+    """Return the JSON manifest of the Secret from which a Job's pods read their files.
+
+    `files` has the content of each file by its name, such as the connection file of engines.
+    """
     secret = {
         "apiVersion": "v1",
         "kind": "Secret",

@@ -81,7 +81,7 @@ class LocalProcess(Launcher):
         return self._returncode if self._ended.done() else None
 
     def signal(self, signum: int) -> None:
-        """Send a signal to the process alone."""
+        """Send a signal to the launched process if it is running, but not to its children."""
         if self.state == "running":
             with contextlib.suppress(ProcessLookupError):
                 send_signal(self.pid, signum)
@@ -205,9 +205,11 @@ class LocalProcess(Launcher):
         raise NotImplementedError
 
     def _replace(self, changing: ChangingFacts, how: str) -> bool:
-        """Start a replacement as soon as the system can; return False if none is wanted.
+        """Start a new process in place of the one that has died; return whether one runs.
 
-        `how` says how this process has ended.
+        While the system lacks resources, such as disk space, keep trying. Give up if the
+        cluster is being stopped, or no new process is wanted. `changing` locks the cluster
+        file, which records the new process. `how` says how the old one has ended, for the log.
         """
         backoff = Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S)
         before = self.pid, self._started

@@ -48,7 +48,11 @@ def profile_dir_there(options: SSHControllerOptions, here: Path) -> str:
 
 
 class SSHController(LocalController):
-    """A controller on another host. Its process on this host is the keeper."""
+    """Launches a controller on another host through SSH.
+
+    The process that it starts and watches here is the *keeper*, which holds the SSH login, and
+    logs in again if that breaks.
+    """
 
     name = "ssh"
     Options = SSHControllerOptions

@@ -72,7 +72,10 @@ WATCHDOG = module_arguments("parallelz.controller.watchdog")
 
 
 def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
-    """Return the secrets for processes on this host, which use the forwarded socket."""
+    """Return a remote controller's connection info, changed for processes on this host.
+
+    They connect to `socket_path`, a local Unix socket that ssh forwards to the controller.
+    """
     # ssh forwards only the socket of ZeroMQ.
     here = {"ipc_url": f"ipc://{socket_path}", "has_plain_socket": False, "host_id": host_id()}
     infos = {role: replace(info, **here) for role, info in cluster.infos.items()}

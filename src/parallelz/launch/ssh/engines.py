@@ -88,7 +88,7 @@ class SSHOptions(LoginOptions, frozen=True):
 
 
 class HostEngines(NamedTuple):
-    """The engines to run on one host."""
+    """An SSH host, its number of engines `n`, and the ``ipenginez`` options for it alone."""
 
     host: str
     n: int
@@ -126,7 +126,10 @@ def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
 
 
 def spare_hosts(options: SSHOptions, chosen: Sequence[HostEngines]) -> list[HostEngines]:
-    """Return the hosts that `chosen_hosts` has left out."""
+    """Return the configured SSH hosts that get no engines, because the `chosen` ones suffice.
+
+    They take over the engines of a host to which the login fails.
+    """
     return [*_all_hosts(options)][len(chosen) :]
 
 
@@ -273,7 +276,9 @@ class SSHEngines(LocalEngines):
         return super()._private_variables() | {LAUNCHER_VARIABLE: told}
 
     def signal(self, signum: int) -> None:
-        """Send a signal to each engine, or to the keeper if it would terminate them.
+        """Send a signal to each engine, by way of the local process that holds the SSH logins.
+
+        SIGTERM and SIGKILL end that process instead, and with it all the engines.
 
         Raises
         ------
@@ -290,7 +295,10 @@ class SSHEngines(LocalEngines):
         LocalProcess.signal(self, signum)  # whose pid is the keeper's
 
     def shortfall(self) -> str:
-        """Return which hosts failed, and why, according to the keeper."""
+        """Return a line for each host whose engines have failed for good, with the cause.
+
+        The lines come from the log of the local process that holds the SSH logins.
+        """
         lines = self._output().splitlines()
         return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
 

@@ -99,7 +99,11 @@ def tunnelled(info: ConnectionInfo, path: str) -> tuple[str, ConnectionInfo]:
 
 
 class EnginesKeeper:
-    """Starts the logins, forwards signals, and logs in again when a login ends."""
+    """Runs engines on other hosts through one SSH login each, and forwards signals to them.
+
+    It logs in again if a connection breaks, or if the engines' supervisor there is killed.
+    `info` says how to reach the controller, and `log_dir` gets a log for each host.
+    """
 
     def __init__(
         self,
