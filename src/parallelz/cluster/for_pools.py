@@ -35,7 +35,11 @@ def runs_this_python_in_jobs(cluster: Cluster) -> bool:
 
 
 def start_in_profile(cluster: Cluster) -> None:
-    """Make the profile the working directory of a local cluster's processes."""
+    """Make the profile directory the working directory of a local cluster's processes.
+
+    Call this before the cluster starts. Otherwise they start in the program's current
+    directory.
+    """
     control = cluster._control
     assert isinstance(control, LocalControl)
     control._directory = str(control.profile_dir)

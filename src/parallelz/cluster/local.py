@@ -62,7 +62,10 @@ _started: dict[str, LocalControl] = {}  # running clusters of this process, by `
 
 
 class LocalControl:
-    """The launchers and files of one cluster. `Cluster` describes the methods in full.
+    """Starts, watches and stops the controller and engines of one cluster, from this process.
+
+    The public class `Cluster` passes its calls to this object, and describes the methods in
+    full.
 
     Parameters
     ----------
@@ -153,7 +156,11 @@ class LocalControl:
         return self._controller
 
     def shown_controller(self) -> LaunchedController | None:
-        """Return the controller, even if the cluster file cannot be read."""
+        """Return the controller's launcher for display, or None if there is no controller.
+
+        If the cluster file cannot be read, return the last known one instead of raising an
+        error.
+        """
         with contextlib.suppress(ClusterError):
             return self.controller()
         return self._controller
@@ -170,13 +177,21 @@ class LocalControl:
         return controller is not None and controller.state != "after"
 
     def may_get_engines(self, present_count: int) -> bool:
-        """Return whether more engines may join, given how many are present."""
+        """Return whether more engines may join, besides the `present_count` that have joined.
+
+        If not, it is pointless to wait for tasks that no present engine can run.
+        """
         if self._count_max is not None and self._scaling is not None and not present_count:
             return True
         return self._engine_sets.may_get_engines(present_count)
 
     def engine_count(self, n: int | None, options: EngineOptions | None = None) -> int:
-        """Return how many engines to start, if the caller has asked for `n`."""
+        """Return how many engines to start, if the caller has asked for `n`.
+
+        If `n` is None, use the cluster's own `n`. Without that, start 1 if the cluster grows on
+        demand, and otherwise the launcher's default for engines with these `options`, such as
+        one per core.
+        """
         chosen = n if n is not None else self.n
         if chosen is None and self._count_max is not None:
             return 1
@@ -309,6 +324,8 @@ class LocalControl:
         """Register this process as the watcher, which only restarts a dead controller.
 
         The watcher must end with the cluster, because `stop_cluster` waits for it.
+
+        The cluster file gets its pid, and the path of its `log`.
         """
         with self._changing_facts() as facts:
             me = cluster_file.ProcessId.current()
@@ -485,7 +502,11 @@ class LocalControl:
         )
 
     def _arrange_successor(self) -> None:
-        """Arrange for a background process to start engines after this program has exited."""
+        """Arrange for a background process to start engines after this program has exited.
+
+        A cluster that is left running with ``n=0`` gets engines only when tasks wait, so some
+        process must keep looking for such tasks.
+        """
         if self._arguments is None or not IS_POSIX:
             return
         from parallelz.cluster import (
@@ -561,7 +582,11 @@ class LocalControl:
 
 
 def refuse_in_imports() -> None:
-    """Raise RuntimeError if this is an engine that is importing a module of the user."""
+    """Raise RuntimeError if this is an engine that is importing a module of the user.
+
+    Call this before starting a cluster. If a module starts one during its import, each new
+    engine would import the module and start yet another cluster.
+    """
     for frame in own_frames(sys._getframe()) if is_on_engine() else ():
         module = frame.f_globals.get("__name__") or "__main__"
         if frame.f_code.co_name == "<module>" and module != "__main__" and frame.f_back:

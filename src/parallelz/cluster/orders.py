@@ -36,7 +36,11 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Launched(msgspec.Struct, frozen=True):
-    """A snapshot of a launcher on another host, with the same attribute names as `Launcher`."""
+    """The state of a controller or set of engines, as reported to a program on another host.
+
+    It stands in for the `Launcher` there, and has the same attribute names. `n` is the number
+    of engines, or "" for a controller.
+    """
 
     name: str
     state: LaunchState
@@ -47,13 +51,17 @@ class Launched(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, launcher: Launcher) -> Launched:
-        """Return the present state of a launcher."""
+        """Copy a launcher's name, state, log and size into a message for another host."""
         of_engines = getattr(launcher, "n", ""), getattr(launcher, "runs_in_jobs", False)
         return cls(launcher.name, launcher.state, str(launcher.log), launcher.pid, *of_engines)
 
 
 class State(msgspec.Struct, frozen=True):
-    """A snapshot of a `LocalControl`."""
+    """The state of a cluster, which its host sends to a remote ``Cluster(host=...)`` object.
+
+    It comes with every answer, so that object can show the controller and engines without
+    asking. `socket_dir` identifies this run of the cluster, and is "" if it is not running.
+    """
 
     socket_dir: str = ""
     profile_dir: str = ""
@@ -64,7 +72,12 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """The watcher's answer to a `Request`: the cluster's state, warnings, and any result."""
+    """The answer of a cluster's host to a remote program that has asked it to call a method.
+
+    `state` describes the cluster, and `warnings` were logged there since the last answer.
+    `reply` has the result or error. It is None while the method runs, and then the program asks
+    again.
+    """
 
     state: State
     warnings: list[str]

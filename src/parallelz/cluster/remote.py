@@ -106,7 +106,10 @@ class RemoteControl:
         self._assigned_timeout_s = timeout_s
 
     def controller(self) -> LaunchedController | None:
-        """Return a new snapshot of the controller's launcher."""
+        """Ask the other host for the controller's current state; return None if there is none.
+
+        The result is a read-only copy of the launcher's attributes, such as `state` and `log`.
+        """
         self.to_dict()
         return self.shown_controller()
 
@@ -115,7 +118,10 @@ class RemoteControl:
         return cast("LaunchedController | None", self._state.controller)
 
     def engine_sets(self) -> dict[str, EngineSet]:
-        """Return new snapshots of the engines' launchers."""
+        """Ask the other host for the current state of each set of engines, by the set's id.
+
+        The values are read-only copies of the launchers' attributes, such as `state` and `n`.
+        """
         self.to_dict()
         return self.shown_engine_sets()
 
@@ -149,7 +155,7 @@ class RemoteControl:
     # -- clients -------------------------------------------------------------------------------
 
     def add_client(self, client: Client) -> None:
-        """Remember a new client."""
+        """Remember a new client's connection, so the cluster can wait for its tasks."""
         still_open = [each for each in self.connections if not each.is_closed]
         self.connections = [*still_open, client.connection]
 
@@ -164,7 +170,7 @@ class RemoteControl:
         self._start("start_cluster", self.n if n is None else n)
 
     def start_controller(self) -> None:
-        """Start the controller."""
+        """Start only the controller on the other host, after logging in there if necessary."""
         self._start("start_controller")
 
     def start_engines(self, *arguments: object) -> str:
@@ -214,7 +220,7 @@ class RemoteControl:
         self._call("signal_engines", signal.Signals(signum).name, engine_set_id)
 
     def leave(self) -> None:
-        """Forget the cluster, and log out unless clients need the login."""
+        """Forget the cluster without stopping it; log out unless clients need the login."""
         atexit.unregister(self._at_exit)
         visit, self._visit, self._state = self._visit, None, State()
         if visit is not None:
@@ -273,7 +279,11 @@ class RemoteControl:
             return None
 
     def _call(self, method: str, *arguments: object) -> Any:  # noqa: ANN401
-        """Call a method in the watcher, exactly once even if the login breaks."""
+        """Call a method in the process that runs the remote cluster; return its result.
+
+        The request is repeated until the result arrives, but the method runs only once, even if
+        the SSH login breaks. Warnings from that host are logged here meanwhile.
+        """
         request = encode(Request(secrets.token_hex(8), method, list(arguments)))
         while True:
             progress = msgspec.msgpack.decode(self._ask(request), type=Progress)

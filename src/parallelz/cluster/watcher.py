@@ -50,7 +50,11 @@ _QUESTIONS = ("engine_count", "may_get_engines", "to_dict", "wait_for_engines")
 
 
 class _Warnings(logging.Handler):
-    """Keeps the latest warnings for the next caller."""
+    """Collects the warnings logged on the cluster's host, to send them to the user's program.
+
+    That program runs on another host. It gets the latest ones with the answer to its next
+    request.
+    """
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -221,7 +225,12 @@ class Watcher:
     # -- after the start -----------------------------------------------------------------------
 
     def _settle(self, first_count: int | None) -> None:
-        """Become the watcher of the new cluster, which later logins can find."""
+        """Begin to supervise the cluster that this process has just started.
+
+        Record this process and its address, so that later SSH logins find it. Also store what a
+        successor needs if this process is killed, including `first_count`, the number of
+        engines at the start.
+        """
         control = self._control
         self._watch(log_flags=os.O_TRUNC)
         arguments = {**self._order.arguments, "cluster_id": control.cluster_id}
@@ -232,7 +241,11 @@ class Watcher:
             logger.warning("later logins need python= and setup= again: %s", error)
 
     def _take_over(self) -> None:
-        """Succeed the program that has started the cluster, or a watcher that was killed."""
+        """Take over the supervision of a running cluster, whose previous supervisor is gone.
+
+        That was the program that started the cluster, or a process like this one that was
+        killed. From now on, this process restarts the controller and replaces batch jobs.
+        """
         facts = running_facts(self._order)
         with contextlib.suppress(OSError):
             stale = Path(os.fsdecode(Path(facts.socket_dir, ADDRESS_FILE).read_bytes()))

@@ -31,7 +31,12 @@ FAILED_SETS_MAX = 3  # in a row, of launchers without the option resubmit_limit
 
 
 def check_jobs(sample: EngineSet) -> None:
-    """Raise ClusterError if it is already clear that jobs like these cannot be submitted."""
+    """Raise ClusterError if it is already clear that jobs like these cannot be submitted.
+
+    `sample` is an unstarted set of engines with the cluster's options. A cluster that starts
+    without engines checks it early, because the user may be gone when the first job is
+    submitted.
+    """
     from parallelz.launch.batch.engines import JobEngines  # slow, and rarely needed
 
     if isinstance(sample, JobEngines):
@@ -39,7 +44,10 @@ def check_jobs(sample: EngineSet) -> None:
 
 
 class Autoscaler:
-    """Follows the demand for engines of one cluster, in a separate thread.
+    """Starts engines while tasks wait, and ends idle ones, in a separate thread.
+
+    `demand` decides how many engines the cluster should have, and `engine_sets` are those that
+    it has.
 
     If engines cannot be started, it logs why, and tries again after longer and longer pauses.
     If too many jobs in a row are wasted, it submits no more for the tasks that wait.
@@ -147,7 +155,11 @@ class Autoscaler:
                 logger.warning("! no engine has joined yet: %s", self._trouble)
 
     def _expect_end(self) -> None:
-        """Ask the batch system soon, because jobs end with their last engine."""
+        """Have the batch jobs polled soon, after the cluster has lost its last engine.
+
+        A job ends with its last engine. Polls are otherwise up to a minute apart, which would
+        delay its replacement.
+        """
         from parallelz.launch.batch.engines import JobEngines
 
         if isinstance(self._sample, JobEngines):

@@ -27,7 +27,10 @@ SHARED_GRACE_S = 120.0  # if another process has started some sets, and may repl
 
 
 class JobReplacer:
-    """Monitors the jobs of one cluster, in a separate thread.
+    """Resubmits a cluster's batch jobs that end while tasks wait, in a separate thread.
+
+    If no more engines can come, it has the waiting tasks fail with the reason, so that they do
+    not hang.
 
     It connects to the controller only when a job has ended, or stays in the queue.
     """

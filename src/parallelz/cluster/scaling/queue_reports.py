@@ -24,7 +24,10 @@ class QueueReporter:
         self._why = ""
 
     def is_due(self) -> bool:
-        """Return whether jobs have waited long enough for users to wonder. Call it often."""
+        """Return whether batch jobs have been queued so long that users should be told why.
+
+        Call this often, because the time counts from the first call that finds the jobs queued.
+        """
         now_s = time.monotonic()
         if any(each.is_pending for each in self._sets.by_id().values()):
             self._queued_s = min(self._queued_s, now_s)

@@ -84,7 +84,11 @@ def wait_for_changes(
 
 
 def report_loss(controller: LaunchedController, of_client: weakref.ref[Connection]) -> None:
-    """Tell a client that the controller is lost, if no process on its host can do so."""
+    """Tell a client that a controller in a batch job or pod has failed, so it stops waiting.
+
+    A controller with a process on this host is skipped, because its launcher answers in its
+    place. `of_client` is a weak reference to the client's connection.
+    """
     connection = of_client()
     if connection is not None and controller.pid == 0 and controller.has_failed:
         connection.pump.abandon(f"the controller has ended: {controller.explain_end()}")
