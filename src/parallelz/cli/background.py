@@ -67,7 +67,11 @@ def enter(argv: Sequence[str]) -> Callable[[Path], None]:
 
 
 def _fork() -> int:
-    """Return, in the new process, the pipe by which it says that it is ready."""
+    """Fork a background process; the original one waits until that is ready, and exits.
+
+    Only the new process returns. It gets the descriptor of a pipe, to which it must write
+    `READY` once the cluster has started.
+    """
     reader, writer = os.pipe()
     flush_streams()
     if pid := fork():
@@ -79,7 +83,12 @@ def _fork() -> int:
 
 
 def _run_again(argv: Sequence[str]) -> int:
-    """Do the same as `_fork`. Output is copied, because a console is only for its processes."""
+    """Start this command again as a background program, on systems where a fork is not safe.
+
+    The original process copies the new one's output to the terminal until that is ready, and
+    then exits. The new process reaches this function too, and gets the descriptor of a pipe, to
+    which it must write `READY` once the cluster has started.
+    """
     if number := os.environ.pop(_READY_VARIABLE, ""):
         for stream in (sys.stdout, sys.stderr):
             cast("io.TextIOWrapper", stream).reconfigure(encoding="utf-8", errors=stream.errors)
@@ -112,7 +121,11 @@ def _copy(pipe: BinaryIO, stream: TextIO) -> None:
 
 
 def _wait_for(pid: int, reader: int) -> int:
-    """Wait until the process is ready or has ended; return the exit status."""
+    """Wait until the background process `pid` is ready or has ended; return our exit status.
+
+    It reports that it is ready through the pipe `reader`, and then the status is 0. Otherwise
+    the status is that of the process. Ctrl-C terminates the process.
+    """
     try:
         while not children.wait_for_pipe(reader, _WAIT_S):
             pass

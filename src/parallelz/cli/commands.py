@@ -83,7 +83,11 @@ def start(args: argparse.Namespace) -> int:
 
 
 def _detach(cluster: Cluster, leave: Callable[[Path], None]) -> None:
-    """Become the watcher of a cluster in the background."""
+    """Detach this process from the terminal, and register it as the cluster's watcher.
+
+    The watcher stays in the background to restart the controller if that dies. `leave`
+    redirects all further output to a log file, and lets the user's command return.
+    """
     log = settings.log_file(cluster.profile_dir, cluster.cluster_id, "watcher")
     cluster.mark_watcher(log)
     leave(log)
@@ -116,14 +120,18 @@ def _wait_for_controller(cluster: Cluster) -> int:
 
 
 def _await_end(launched: Launcher) -> None:
-    """Wait until the cluster has ended or a signal arrives."""
+    """Wait until a controller or a set of engines has ended; Ctrl-C interrupts the wait."""
     # Python notices a signal that arrives just before the wait only after it.
     while not launched.wait(SIGNAL_CHECK_PERIOD_S):
         pass
 
 
 def _poll_host_while(is_running: Callable[[], object]) -> None:
-    """Wait until something has ended on another host, even while that cannot be reached."""
+    """Wait until `is_running`, which asks another host about a cluster, returns false.
+
+    If the host cannot be reached, print the error and keep trying. Only a refused login is
+    raised.
+    """
     from parallelz.transport.login.process import LoginRefused
 
     while True:
@@ -218,7 +226,11 @@ def stop(args: argparse.Namespace) -> int:
 
 
 def _reachable_facts(path: Path) -> ClusterFacts:
-    """Do the same as `read_running`, but accept another host whose controller answers."""
+    """Read the cluster file `path` of a running cluster that this host can control.
+
+    The cluster must run here, or have a controller that this host can connect to. Raise
+    NoCluster if it has ended, and ClusterError if it is out of reach.
+    """
     facts = cluster_file.read_if_running(path)
     if facts is not None and not facts.is_local and visitors.is_reachable(facts):
         return facts
@@ -294,7 +306,11 @@ def _processes(facts: ClusterFacts) -> dict[str, LaunchedFacts | None]:
 
 
 def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
-    """Describe where the history is stored, and whether the controller says that it works."""
+    """Return the line of ``ipclusterz status`` that says where and whether tasks are recorded.
+
+    `recorder` is the controller's report on the process that writes the history, and `facts` is
+    the content of the cluster file.
+    """
     where = facts.store
     if where == "sqlite":
         where = f"sqlite  {settings.database_file(Path(facts.profile_dir), facts.cluster_id)}"
@@ -403,14 +419,22 @@ def logs(args: argparse.Namespace) -> int:
 
 
 def _is_replaced(path: Path, file: BinaryIO) -> bool:
-    """Return whether a log was replaced, for example after a restart of its cluster."""
+    """Return whether `path` now names another file than the open log `file`.
+
+    That happens when a cluster is restarted. ``ipclusterz logs --follow`` must then open the
+    new log.
+    """
     with contextlib.suppress(FileNotFoundError):
         return not os.path.samestat(path.stat(), os.fstat(file.fileno()))
     return False
 
 
 def _show_more(path: Path, file: BinaryIO, last: Path | None) -> Path | None:
-    """Print new lines of a log; return the log that was printed last."""
+    """Print the new lines of the log `file`; return the path of the log that was printed last.
+
+    `last` is the result of the previous call. If it differs from `path`, a heading first says
+    which log the lines come from.
+    """
     more = file.read()
     if not more:
         return last

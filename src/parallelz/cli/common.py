@@ -152,14 +152,21 @@ def site_arguments(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def same_cluster(args: argparse.Namespace) -> str:
-    """Return the options that select the same cluster, for messages."""
+    """Return the flags with which another command selects the same cluster as `args`.
+
+    For example, ``" --profile=big"`` can be appended to a hint such as "ipclusterz stop".
+    """
     given = cluster_choice(args)
     flags = (f"--{name.replace('_', '-')}={text}" for name, text in given.items())
     return "".join(f" {quoted_for_user(flag)}" for flag in flags)
 
 
 def end_on_signals() -> None:
-    """Make SIGTERM and a closed terminal behave like Ctrl-C."""
+    """Make SIGTERM and a closed terminal behave like Ctrl-C.
+
+    They then raise KeyboardInterrupt, so that the command can clean up, for example stop its
+    cluster, before it exits.
+    """
     for signum in (signal.SIGTERM, HANG_UP):
         signal.signal(signum, signal.default_int_handler)
     receive_signals()

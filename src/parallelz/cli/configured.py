@@ -40,7 +40,7 @@ def add_options(parser: argparse.ArgumentParser, command: Command) -> None:
 
 
 def add_help_all(parser: Parser, command: Command) -> None:
-    """Add ``--help-all``."""
+    """Add the flag ``--help-all``, which also lists the configuration options of `command`."""
     parser.add_argument(
         "--help-all",
         action=_ShowAllHelp,
@@ -85,7 +85,11 @@ def main(
 def _enter_directories(
     translated: Translated, args: argparse.Namespace, parser: common.Parser
 ) -> None:
-    """Obey ipyparallel's flags for directories. Other paths start where the user is."""
+    """Apply ipyparallel's flags ``--work-dir`` and ``--ipython-dir``, from `translated`.
+
+    The paths in `args` are made absolute first, so that they stay relative to where the user
+    has typed the command.
+    """
     if getattr(args, "host", None):
         parser.error(f"{' and '.join(translated.directories)} cannot be used with --host")
     for name in ("config", "file", "profile_dir"):
@@ -110,7 +114,11 @@ def read(args: argparse.Namespace) -> Configuration:
 
 
 def generate(args: argparse.Namespace) -> int:
-    """Write the commented file of a command; return the exit status."""
+    """Write a command's configuration file to the profile, with each option as a comment.
+
+    This implements ``--generate-config``. Return the exit status, which is a failure if the
+    file exists and ``--overwrite`` was not given.
+    """
     directory = writable_profile_dir(common.chosen_profile_dir(args))
     if write_files(directory, (args.configures,), overwrite=args.overwrite):
         return common.DONE
@@ -121,7 +129,11 @@ def generate(args: argparse.Namespace) -> int:
 def write_files(
     profile_dir: Path, commands: Sequence[Command], *, overwrite: bool = False
 ) -> bool:
-    """Write commented files and print their names; return whether all were written."""
+    """Write a configuration file for each of `commands`, with each option as a comment.
+
+    Print the name of each file. Existing files are kept unless `overwrite` is True. Return
+    whether all were written.
+    """
     from parallelz.launch.config.classes import commented_file
 
     is_complete = True

@@ -119,7 +119,11 @@ def _run_steps(n: int, file_count: int | None, own_dir: Path, output_dir: Path) 
 
 
 def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
-    """Count in every file, with a map and with a loop, and compare."""
+    """Run the demo's first step: parse `files` on `n` workers, and again in a plain loop.
+
+    Print both times, and check that the results are equal. Return the numbers of lines,
+    definitions and names in each file. The paths are relative to `root`.
+    """
     _title("1. Map: parse all files")
     _code("counts = parallelz.map(count_file, roots, files)")
     roots = [str(root)] * len(files)
@@ -139,7 +143,12 @@ def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
 
 
 def resume_sweep(n: int, counts: Sequence[FileCounts], own_dir: Path) -> None:
-    """Lose a worker in a seeded sweep, resume that, and compare it with a run on one worker."""
+    """Run the demo's second step, which shows that a cached map survives a killed worker.
+
+    One item of a seeded map on `n` workers kills its worker. A second run must compute only
+    that item, and give the same numbers as a single worker. The map draws samples from the
+    files' lengths in `counts`. Its cache is in the temporary directory `own_dir`.
+    """
     _title("2. Sweep: how well do random samples of the files estimate their mean length?")
     _code("parallelz.map(sample_error, sizes, seed=1, cache=True, return_exceptions=True)")
     (trap := own_dir / "trap").touch()
@@ -168,7 +177,12 @@ def resume_sweep(n: int, counts: Sequence[FileCounts], own_dir: Path) -> None:
 def run_graph(
     rc: Client, counts: Sequence[FileCounts], root: Path, build_dir: Path, output_dir: Path
 ) -> None:
-    """Compile the modules of the library, each after those it imports, and draw it."""
+    """Run the demo's third step: compile the standard library as a graph of dependent tasks.
+
+    Each module is compiled after those that it imports, which `counts` lists. The sources are
+    below `root`, the tasks exchange files in `build_dir`, and a picture of the graph goes to
+    `output_dir`.
+    """
     import networkx
 
     from parallelz.cli.demo_graph import check_sizes, graph_jobs, import_graph

@@ -112,7 +112,11 @@ def count_file(root: str, path: str) -> FileCounts:
 
 
 def sample_error(lengths: Sequence[int], size: int, trap: Path | None) -> Deviation:
-    """Draw samples of one size. If the file `trap` exists, remove it and kill this process."""
+    """Estimate how much the mean of `size` random picks from the files' `lengths` varies.
+
+    If the file `trap` exists, remove it and kill this process instead. The demo thus loses a
+    worker exactly once, to show that a map can be resumed.
+    """
     if trap is not None and trap.exists():
         trap.unlink()
         send_signal(os.getpid(), SIGKILL)

@@ -46,7 +46,10 @@ def timeline(args: argparse.Namespace) -> int:
 
 
 def _read(history: SqliteReader | RemoteHistory, place: int) -> PastRun:
-    """Return a run; 1 means the latest."""
+    """Load the tasks of one life of a cluster from its history, for a timeline.
+
+    `place` counts backwards: 1 is the latest time that the cluster ran, and 2 the one before.
+    """
     runs = history.runs()
     if place > len(runs):
         raise ParallelzError(f"the history has only {counted(len(runs), 'run')}")
@@ -57,7 +60,12 @@ def _read(history: SqliteReader | RemoteHistory, place: int) -> PastRun:
 
 
 def adopt(args: argparse.Namespace) -> int:
-    """Sign the tasks that an earlier release recorded in PostgreSQL; list other clusters."""
+    """Sign the tasks that an earlier release recorded in PostgreSQL; list other clusters.
+
+    Results without a signature are not opened, because anybody who can write to the database
+    could have put code into their pickles. With ``ipclusterz adopt``, the user vouches for
+    them.
+    """
     directory = common.chosen_profile_dir(args)
     store = args.store or str(read_configuration(directory).get("History", {}).get("store"))
     if not is_postgresql(store):

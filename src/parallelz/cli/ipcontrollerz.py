@@ -100,7 +100,11 @@ def _run_alone(args: argparse.Namespace, profile_dir: Path) -> int:
 
 
 def _run_launched(args: argparse.Namespace, profile_dir: Path) -> int:
-    """Run the controller, unless its cluster was stopped or replaced meanwhile."""
+    """Run a controller for a launcher, which has already created the cluster's files.
+
+    Do not run it if the cluster was stopped or replaced meanwhile. Remove those files at the
+    end, except after a crash while the launcher is alive. Return the exit status.
+    """
     from parallelz.launch import cluster_file
     from parallelz.transport.controller_pids import note_pids
 

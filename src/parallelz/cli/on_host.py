@@ -39,7 +39,12 @@ def run(args: argparse.Namespace) -> int:
 
 
 def output_of(argv: list[str], file: str) -> Iterator[tuple[str, Any]]:
-    """In the agent, run ``ipclusterz``; yield its lines, its status and its `file`."""
+    """Run ``ipclusterz`` with `argv` at the far end of an SSH login, and yield its output.
+
+    The items are pairs: ``("out", line)``, ``("err", line)``, and then ``("status", code)``. If
+    the command is to write a timeline to `file` on the user's computer, it writes a temporary
+    file here, and ``("file", content)`` comes last.
+    """
     if not file:
         yield from _run_here(argv)
         return

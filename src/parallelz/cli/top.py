@@ -43,7 +43,7 @@ QUIT_KEYS = {ord("q"), ord("Q")}
 
 
 class ClusterEnded(ClusterError):
-    """The cluster has ended."""
+    """Raised when the cluster that ``ipclusterz top`` shows has ended, so the display stops."""
 
 
 class Sampler(sampling.Sampler):

@@ -49,7 +49,10 @@ UNKNOWN = "-"
 def lines_of(
     before: Moment | None, now: Moment, height: int | None = None, width: int | None = None
 ) -> list[str]:
-    """Return the lines to show.
+    """Return the screen of ``ipclusterz top`` as lines: engines, progress, queues, failures.
+
+    `now` is the latest sample of the cluster's state. Rates, such as tasks per second, come
+    from its difference to `before`.
 
     Parameters
     ----------
@@ -184,7 +187,12 @@ def _failure_lines(overview: Overview) -> list[str]:
 def _part(
     title: str, entries: Sequence[str], count_max: int | None, width: int | None
 ) -> list[str]:
-    """Return a titled list whose entries take at most two lines each."""
+    """Return one section of the screen: an empty line, `title`, and the wrapped `entries`.
+
+    Each entry takes at most two lines of `width` characters. Once there are `count_max` lines,
+    the rest is left out, and the title says how many entries are shown. Without entries, the
+    section is empty.
+    """
     lines: list[str] = []
     for place, entry in enumerate(entries):
         if count_max is not None and len(lines) >= count_max:

@@ -21,7 +21,10 @@ CONNECT_TIMEOUT_S = 5.0
 def running_cluster(
     args: argparse.Namespace, *, accepts_history: bool = False
 ) -> cluster_file.ClusterFacts | None:
-    """Return the facts of the chosen cluster, or None if only its history is left.
+    """Return the content of the cluster file of the cluster that the command line selects.
+
+    With `accepts_history`, return None if the cluster has ended but its database of tasks
+    exists.
 
     Raises
     ------
