@@ -58,14 +58,21 @@ class Access:
         return self.token
 
     def knows_host(self, host: str) -> bool:
-        """Return whether the value of a ``Host`` header means this server."""
+        """Return whether the value of a ``Host`` header means this server.
+
+        Other names are refused to prevent DNS rebinding, by which a foreign web page reaches a
+        local server under its own name.
+        """
         if self._host_names is None:
             return True
         name = _name_in(host)
         return name in self._host_names or _is_address(name)
 
     def refusal(self, headers: Mapping[str, str]) -> str:
-        """Return why a request is refused; "" if it is not."""
+        """Return why an HTTP request with these headers is refused, or "" if it is allowed.
+
+        It must carry the dashboard's token, and must not come from a page of another site.
+        """
         if not self._is_token(headers.get(TOKEN_HEADER, "")):
             return "the token in the address is wrong; use the address that the dashboard shows"
         origin = headers.get("origin", "")
@@ -74,7 +81,7 @@ class Access:
         return ""
 
     def admits_scraper(self, headers: Mapping[str, str], in_address: str) -> bool:
-        """Return whether a program may read the metrics.
+        """Return whether a request for the metrics, as from Prometheus, has the right token.
 
         Parameters
         ----------
@@ -89,7 +96,9 @@ class Access:
 
 
 def kept_token(path: Path) -> str:
-    """Return the token in a file, which is created if it does not exist.
+    """Return the dashboard's secret token from a file; write a new one if there is no file.
+
+    The token thus stays the same after a restart, and bookmarks keep working.
 
     Raises
     ------

@@ -46,7 +46,11 @@ HEADERS = {
 
 
 def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starlette:
-    """Return the application for a cluster."""
+    """Return the dashboard's web application: its pages, JSON endpoints and metrics.
+
+    `cluster` says where the history and logs are, `watch` supplies the cluster's present state,
+    and `access` decides which requests are allowed.
+    """
     records = Records(cluster, watch)
     answers: dict[str, Callable[[Request], object]] = {
         "overview": lambda request: _overview(watch, records),
@@ -107,7 +111,11 @@ def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starl
 
 
 def _shared(request: Request) -> Response:
-    """Return a module with what the pages have in common with reports and notebooks."""
+    """Serve a JavaScript module with the states, colors and zoom code of flame graphs.
+
+    It is generated from Python's constants, so that the dashboard looks like reports and
+    notebooks.
+    """
     values = {
         "STATES": STATES,
         "COLORS": COLORS,
@@ -188,7 +196,10 @@ def _json(content: object, status: int = 200) -> Response:
 
 
 class _Gate:
-    """Refuses requests of strangers, and adds `HEADERS` to all responses."""
+    """Middleware that refuses unknown host names, and API requests without the right token.
+
+    It also adds security headers, such as the content security policy, to all responses.
+    """
 
     def __init__(self, app: ASGIApp, access: Access) -> None:
         self._app = app

@@ -46,7 +46,7 @@ ENDED = "the cluster has ended"
 
 
 class WatchedCluster(msgspec.Struct, frozen=True):
-    """The cluster of a dashboard.
+    """Says which cluster a dashboard shows, and where to find its files and its controller.
 
     Attributes
     ----------
@@ -62,7 +62,7 @@ class WatchedCluster(msgspec.Struct, frozen=True):
 
     @property
     def title(self) -> str:
-        """Its name for display."""
+        """The cluster's name for display: its profile and id, or its host if it is remote."""
         if self.directory is None:
             return self.connection.host if self.connection else ""
         profile = self.directory.name.removeprefix("profile_")
@@ -145,7 +145,11 @@ class LiveState:
             self._disconnect("the dashboard was closed")
 
     def keep_sampling(self) -> None:
-        """Take samples until `close`. Run this in a separate thread."""
+        """Poll the cluster's throughput, CPU and memory use every few seconds, until `close`.
+
+        A page that is opened later can thus show the last minutes. Run this in a separate
+        thread.
+        """
         while not self._is_closed.wait(IDLE_PERIOD_S):
             with self._lock:
                 self._refresh()
@@ -156,7 +160,11 @@ class LiveState:
             return list(self._samples)
 
     def is_calm(self) -> bool:
-        """Return whether few tasks arrive or end at present."""
+        """Return whether few tasks arrive or end at present.
+
+        Only then does the dashboard ask for the history to be written at once, which would slow
+        a busy cluster down.
+        """
         with self._lock:
             sampler = self._refresh()
             before, now = (sampler.before, sampler.now) if sampler else (None, None)
@@ -167,7 +175,10 @@ class LiveState:
         return rate is not None and rate < CALM_COUNT and abs(change) < CALM_COUNT
 
     def state(self) -> dict[str, object]:
-        """Return the data of the overview, ready for JSON."""
+        """Return the cluster's engines, queues and task counts for the overview page, for JSON.
+
+        If there is no connection to the cluster, the key ``absence`` says why.
+        """
         with self._lock:
             self._refresh()
             return self._described()
@@ -181,7 +192,11 @@ class LiveState:
             return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
 
     def _refresh(self) -> Sampler | None:
-        """Take a new sample, unless the last one is young; return None without a cluster."""
+        """Poll the controller, unless that was done within `PERIOD_S`, so pages share polls.
+
+        Return the object that holds the two latest samples of the cluster's state, or None if
+        there is no cluster.
+        """
         if time.monotonic() - self._asked_s >= PERIOD_S:
             self._sample()
             self._asked_s = time.monotonic()

@@ -19,7 +19,7 @@ _ENGINE_ID = re.compile(rb"= engine (\d+)\r?$", re.MULTILINE)  # logged when an 
 
 
 class Log(msgspec.Struct):
-    """One log file."""
+    """An entry in the dashboard's list of log files: name, size, time of change, and engine."""
 
     name: str  # path within the log directory
     nbytes: int
@@ -28,7 +28,10 @@ class Log(msgspec.Struct):
 
 
 class LogPart(msgspec.Struct):
-    """A part of a log."""
+    """A piece of a log file for the browser: its text, and its byte offsets in the file.
+
+    The page passes `end` with its next request, to get only what was logged since.
+    """
 
     text: str
     begin: int  # its position in the file
@@ -63,7 +66,10 @@ def logs_of(cluster: WatchedCluster) -> list[Log]:
 
 @functools.lru_cache(maxsize=4096)
 def _engine_id(path: Path, nbytes: int) -> int | None:
-    """Return the id in the first `nbytes` of an engine's log."""
+    """Return the id of the engine that writes the log `path`, from its first `nbytes`.
+
+    Return None if it is not an engine's log, or the engine has not joined the cluster yet.
+    """
     if not path.name.startswith("ipenginez-"):
         return None
     with path.open("rb") as file:

@@ -131,10 +131,10 @@ class Records:
             return self._streams[key]
 
     def hasten(self) -> None:
-        """Ask the recorder to write its rows now, if it has few to write.
+        """Have the latest tasks written to the history now, so the dashboard can show them.
 
-        It otherwise keeps the latest tasks in its journal for some seconds, which saves time
-        when there are many.
+        The recorder, the process that writes the history, otherwise holds them back for some
+        seconds, which saves time when there are many. So do nothing while the cluster is busy.
         """
         if self._watch.is_calm():
             # Without a history, or while that fails, there is nothing to hasten.
@@ -144,7 +144,7 @@ class Records:
     # -- finding ---------------------------------------------------------------------------
 
     def search(self, text: str, status: str, run: int | None, count: int) -> list[Record]:
-        """Return the latest tasks that match.
+        """Return the latest recorded tasks that match a text and a status, for the search page.
 
         Parameters
         ----------
@@ -213,7 +213,12 @@ class Records:
     # -- one task --------------------------------------------------------------------------
 
     def task(self, task_id: str) -> dict[str, object] | None:
-        """Return everything about one task, or None if it is unknown."""
+        """Return the data for the page about one task, or None if the task is unknown.
+
+        Besides its record from the history, this has ``story``, the steps that it went through,
+        ``why``, the controller's explanation of its state, and ``place``, its position in its
+        map.
+        """
         connection = self._watch.connection()
         record = self._record(connection, TaskId(task_id))
         steps: list[StoryLine] = []
@@ -253,7 +258,10 @@ def _chosen(runs: Sequence[RecordedRun], number: int) -> RecordedRun:
 
 
 def _legible(record: Record) -> dict[str, object]:
-    """Replace the pickles in a record by descriptions, for which no pickle is opened."""
+    """Return a task's record for display, with its arguments and result described as text.
+
+    The pickles are not loaded for that, because loading one could run code.
+    """
     shown = {key: value for key, value in record.items() if key not in LARGE_KEYS}
     data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
     if data or frames:

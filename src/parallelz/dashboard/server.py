@@ -131,10 +131,11 @@ def _listen(ip: str, port: int | None) -> socket.socket:
 
 
 def main() -> int:
-    """Serve the dashboard that a client has opened.
+    """Run the process that serves a dashboard for a client, which has started this process.
 
-    The first line of the input says which cluster it shows, because others can read command
-    lines. The answer is a line with its address. It ends when its input ends.
+    The first line of stdin says which cluster to show. That is not an argument, because other
+    users can read command lines. A line on stdout answers with the dashboard's address or an
+    error. The server stops when stdin is closed.
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the client's own work
     order = msgspec.json.decode(sys.stdin.buffer.readline(), type=Order)
