@@ -53,7 +53,11 @@ def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
 
 
 def _read_greeting(link: socket.socket, length: int) -> bytes:
-    """Return the greeting of a new connection; a stranger may send nothing, or send slowly."""
+    """Read the `length` bytes with which a new connection proves that it knows the secret.
+
+    Return fewer after `GREETING_TIMEOUT_S`, so that a silent or slow stranger cannot block this
+    process.
+    """
     give_up_s = time.monotonic() + GREETING_TIMEOUT_S
     greeting = b""
     with contextlib.suppress(OSError):
@@ -72,7 +76,11 @@ def _keep_alive(link: socket.socket) -> None:
 
 
 def wait_for_end(link: socket.socket, timeout_s: float) -> None:
-    """Close one direction of a connection, and wait until the other end has closed it, too."""
+    """Tell the process at the other end of `link` to end its node of dask or Ray, and wait.
+
+    The request is that this end stops sending. The other end closes the connection when it
+    exits. Close `link` then, or after `timeout_s`.
+    """
     with contextlib.suppress(OSError):
         link.shutdown(socket.SHUT_WR)
         link.settimeout(max(timeout_s, 0.01))
@@ -82,7 +90,12 @@ def wait_for_end(link: socket.socket, timeout_s: float) -> None:
 
 
 class Nanny:
-    """Watches one process of dask or Ray, and the connections that keep it alive."""
+    """Watches one process of dask or Ray beside an engine, and notices when it must end.
+
+    That is when the engines' supervisor exits or the client disconnects. The client is
+    connected to the first nanny, the *head*, and so are all other nannies, which end when the
+    head tells them to.
+    """
 
     def __init__(self, order: Order) -> None:
         self._order = order
@@ -158,7 +171,11 @@ class Nanny:
 
 @contextlib.contextmanager
 def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a sidecar; afterwards, kill it and all processes that it has left behind."""
+    """Run a node of dask or Ray during a ``with`` block, and yield its process.
+
+    `order` names its module and options, and `ip` is this host's address for it. Afterwards,
+    ask it to exit, kill all processes that are left, and remove its temporary directories.
+    """
     directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
         socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
@@ -186,7 +203,11 @@ def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def _answer(answer: Answer) -> None:
-    """Report the outcome to the starting process, which waits for the pipe to close."""
+    """Write the address of a new node of dask or Ray, or its error, to stdout.
+
+    The process that has started this one reads that pipe until it closes. So afterwards, point
+    stdout at stderr.
+    """
     with contextlib.suppress(BrokenPipeError), open(1, "wb", closefd=False) as pipe:
         pipe.write(pickle.dumps(answer))
     os.dup2(2, 1)
@@ -197,7 +218,7 @@ def _stop(number: int, frame: FrameType | None) -> None:
 
 
 def main() -> None:
-    """Run a sidecar until it is no longer needed."""
+    """Start the node of dask or Ray that stdin describes, and end it when no longer needed."""
     order: Order = pickle.load(sys.stdin.buffer)
     lead_session()  # all processes of this session belong to the sidecar
     signal.signal(signal.SIGTERM, _stop)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class Given(NamedTuple):
-    """The options that a sidecar gets from its nanny.
+    """The settings that a process of dask or Ray gets from the nanny, which has started it.
 
     Attributes
     ----------
@@ -34,10 +34,12 @@ class Given(NamedTuple):
 
 
 def run(serve: Callable[[Given, Callable[[str], None]], None]) -> None:
-    """Run a sidecar; tell the nanny if it fails before it is ready.
+    """Run the main function `serve` of a process of dask or Ray that works beside an engine.
 
-    `serve` gets the options, and a function to call with its address when it is ready. Standard
-    input stays open until it must end, also if the nanny is killed. What it prints is logged.
+    `serve` gets the options from stdin, and a function to call with its address when it is
+    ready. That address, or an earlier exception, is reported to the nanny, the process that has
+    started this one. `serve` must return when stdin closes, which also happens if the nanny is
+    killed. What it prints is logged.
     """
     to_nanny = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)

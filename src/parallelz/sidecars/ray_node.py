@@ -17,7 +17,7 @@ END_TIMEOUT_S = 2.0
 
 
 class RayNode(NamedTuple):
-    """The options of a node.
+    """The options with which the processes of Ray on one host start or join a Ray cluster.
 
     Attributes
     ----------

@@ -116,7 +116,10 @@ def versions_of(packages: Iterable[str]) -> dict[str, str]:
 
 
 def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Answer:
-    """Start a sidecar next to this engine; return when it is ready or has failed.
+    """Start a node of dask or Ray on this engine's host; return when it is ready or failed.
+
+    `order` says what to start. The answer has the node's address, or an error, or the packages
+    whose versions differ from the client's.
 
     Parameters
     ----------
