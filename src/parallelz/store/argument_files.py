@@ -43,7 +43,10 @@ _HEADER = struct.Struct("<IIQ")
 
 
 class StoredFile(NamedTuple):
-    """A file that an earlier process has written."""
+    """A file with large arguments of tasks that the controller before a restart has written.
+
+    `number` is its name, `head` describes its content, and `body` has all buffers, joined.
+    """
 
     number: int
     head: memoryview
@@ -121,7 +124,10 @@ class ArgumentFiles:
             self._directory.rmdir()
 
     def close(self) -> None:
-        """Stop writing. Complete files are kept."""
+        """Stop the thread that writes the files, and abandon what it has not yet written.
+
+        Complete files are kept, because the next controller may need the arguments in them.
+        """
         self._is_over = True
         if self._thread is not None:
             self._jobs.put(lambda: None)

@@ -21,7 +21,10 @@ _BOUNDARY = 0xA5  # any value but 0, which is the hash of zeros
 
 
 class Extent(NamedTuple):
-    """A range of bytes in a blob."""
+    """A range of stored bytes, from which a deduplicated pickle is put together again.
+
+    `blob` is the index of a stored piece of data, and `start` and `end` are offsets in it.
+    """
 
     blob: int
     start: int

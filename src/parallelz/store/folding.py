@@ -81,7 +81,7 @@ class Folding:
             self.frames_bytes -= entry.frames_bytes
 
     def clear(self) -> None:
-        """Record that the journal is empty."""
+        """Note that the history's journal is empty, so that nothing is due to become rows."""
         self.folded(len(self._entries))
 
     @property
@@ -91,7 +91,11 @@ class Folding:
 
     @property
     def is_busy(self) -> bool:
-        """Whether much has arrived since the journal was last empty."""
+        """Whether the history's journal holds so much that a burst of tasks must be under way.
+
+        Turning it into rows may then be put off for longer, so that it does not slow the tasks
+        down.
+        """
         return self._bytes + self.frames_bytes >= BUSY_BYTES_MIN
 
     def due_s(self) -> float:

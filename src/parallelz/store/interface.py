@@ -71,7 +71,10 @@ class DamageError(StoreError):
 
 
 class RecordError(StoreError):
-    """The database can never store a record."""
+    """The database can never store a certain record, for example because a value is invalid.
+
+    Retrying does not help, so the recorder drops that record and stores the others.
+    """
 
 
 class Run(NamedTuple):
@@ -135,7 +138,7 @@ ITEM_KEYS = ("msg_id", "started", "completed", "payload_bytes", "data_bytes")
 
 
 class Store(ABC):
-    """Stores records and finds them again.
+    """The base class of the databases that keep a cluster's history of tasks and engines.
 
     If the database fails, every method raises `StoreError` and changes nothing. Only one thread
     may use a store. Call `begin_run` before anything else except the methods for the journal.
@@ -158,7 +161,10 @@ class Store(ABC):
 
     @abstractmethod
     def _tables(self, *, writes: bool = False) -> AbstractContextManager[Tables]:
-        """Yield the tables; for a block that writes, in one transaction."""
+        """Return a context manager that gives access to the history's tables in the database.
+
+        With `writes`, the block is one transaction, so that it changes everything or nothing.
+        """
 
     def close(self) -> None:  # noqa: B027 - a store may have nothing open
         """Close the database. The store cannot be used afterwards."""
@@ -207,7 +213,10 @@ class Store(ABC):
         return limits
 
     def pickle_version(self) -> int:
-        """Return the highest `moved_modules.PICKLE_VERSION` of any run; 0 if none is known."""
+        """Return the newest version of parallelz's pickles in this history; 0 if it is unknown.
+
+        If it is newer than that of this release, the user is warned that results may not open.
+        """
         with self._tables() as tables:
             return tables.number("SELECT max(pickle_version) FROM runs")
 
@@ -228,7 +237,11 @@ class Store(ABC):
             write(tables, records)
 
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
-        """Append the records to the journal as one entry, or fail without a change."""
+        """Store encoded records quickly and safely, as one entry of the journal.
+
+        Queries find them only after `fold` has turned them into rows. `frames` are the buffers
+        of their large items. After an error, nothing has changed.
+        """
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
@@ -249,7 +262,10 @@ class Store(ABC):
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
     def hurry(self) -> None:  # noqa: B027 - most stores have nothing to put off
-        """Put off slow housekeeping until `rest`, because much data is arriving."""
+        """Put off slow housekeeping until `rest`, because much data is arriving.
+
+        SQLite, for example, then lets its write-ahead log grow instead of waiting for the disk.
+        """
 
     def rest(self) -> bool:
         """Do some of the work that `hurry` has postponed; return False to be called again."""
@@ -449,7 +465,11 @@ class Store(ABC):
         return [str(record["msg_id"]) for record in reversed(newest)]
 
     def ends(self, task_ids: Sequence[TaskId], bytes_max: int = PAGE_BYTES_MAX) -> Ends:
-        """Return how these tasks have ended, until their results exceed `bytes_max`."""
+        """Return how these tasks have ended, until their results exceed `bytes_max`.
+
+        This is for a controller that needs outcomes which it does not have, as after a restart.
+        The answer says how many of the ids it covers; the caller asks again for the rest.
+        """
         wanted = task_ids[:ENDS_COUNT_MAX]
         found = self.query({"msg_id": {"$in": wanted}}, ["status", "data_bytes"])
         by_id = {str(record["msg_id"]): record for record in found}

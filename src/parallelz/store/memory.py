@@ -30,7 +30,7 @@ DELETE FROM task_rows WHERE rowid IN (
 
 
 class MemoryStore(SqliteStore):
-    """Tasks in a database that has no file.
+    """A history of tasks that is kept in memory only, and is gone when the cluster ends.
 
     Parameters
     ----------

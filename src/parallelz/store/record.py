@@ -105,7 +105,10 @@ class BatchEndRecord(BaseRecord, frozen=True):
 
 
 class EngineRecord(BaseRecord, frozen=True):
-    """An engine joined (`cause` is "") or left."""
+    """Tells the history that an engine has joined (`cause` is ""), or why it has left.
+
+    A restarted controller waits for the engines that the history lists as present.
+    """
 
     engine: EngineInfo
     cause: str
@@ -113,7 +116,11 @@ class EngineRecord(BaseRecord, frozen=True):
 
 
 class FunctionRecord(BaseRecord, frozen=True):
-    """A function was defined."""
+    """Gives the history a pickled function, so that its tasks can run again after a restart.
+
+    Tasks refer to it by `digest`. `data` is the pickle, and `frames` has its buffers as
+    msgpack.
+    """
 
     digest: Digest
     name: str
@@ -268,7 +275,11 @@ RecordItem = msgspec.Raw | Unencoded
 
 
 def message_for(records: Sequence[RecordItem]) -> Item:
-    """Return the message that sends records, and its frames."""
+    """Return the message that takes history records to the recorder, and its buffers.
+
+    The recorder is the process that writes the database. Records that are not encoded yet are
+    encoded now; the buffers are the large items of maps, which travel beside them.
+    """
     raws = [each.encode() if isinstance(each, Unencoded) else each for each in records]
     frames = [frame for each in records if isinstance(each, Unencoded) for frame in each.frames]
     return StoreRecords(raws, len(frames)), frames
@@ -300,7 +311,7 @@ decode: Callable[[Frame | msgspec.Raw], Record] = msgspec.msgpack.Decoder(Record
 
 
 def encode(record: Record) -> msgspec.Raw:
-    """Encode a record."""
+    """Encode a history record as msgpack, for sending it to the process that stores it."""
     return msgspec.Raw(_encode(record))
 
 

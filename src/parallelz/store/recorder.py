@@ -84,7 +84,9 @@ Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
 
 
 class Recorder:
-    """Stores records and answers questions.
+    """Writes the controller's records to the history's database, and answers queries on it.
+
+    If the database fails, it keeps the records in order, and tries again regularly.
 
     Parameters
     ----------
@@ -251,7 +253,11 @@ class Recorder:
         self._lose(bad)
 
     def _fits_journal(self, store: Store, records: Sequence[Unwritten]) -> bool:
-        """Return whether records should go into the journal before they become rows."""
+        """Return whether records should go into the journal before they become rows.
+
+        The journal is a quick append-only table. It is not used if the store has none, for
+        large records of single tasks, or for buffers that it cannot take.
+        """
         nbytes = sum(len(_raw_of(each)) for each in records)
         are_large = nbytes > max(ENTRY_BYTES_MAX, len(records) * SMALL_BYTES_MAX)
         if not store.has_journal or (
@@ -262,7 +268,11 @@ class Recorder:
         return not frames or (store.journals_frames and not any(map(is_gone, frames)))
 
     def _make_room(self, store: Store, now_s: float) -> None:
-        """Keep the history near its limits while much arrives; see `disk_budget`."""
+        """Keep the history near its size limit while much data arrives.
+
+        This turns journal entries into rows if their items take too much disk space, and
+        deletes old tasks each time that a certain amount has been added.
+        """
         while self._folding.frames_bytes > self._budget.journal_bytes:
             self._hurry(store, now_s)
             self._fold(store, self._urgent_bytes)
@@ -272,7 +282,7 @@ class Recorder:
                 self._cull(store, now_s)
 
     def _catch_up(self, store: Store, now_s: float) -> None:
-        """Turn the whole journal into rows for a question that is waiting."""
+        """Turn all records in the journal into rows, so that a waiting query finds them."""
         if self._folding.is_busy:
             self._hurry(store, now_s)
             self._rest_s = now_s  # unless records arrive meanwhile, this is a pause

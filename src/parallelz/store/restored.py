@@ -52,7 +52,10 @@ class RestoredTask(msgspec.Struct, frozen=True):
 
 
 class RestoredFunction(msgspec.Struct, frozen=True):
-    """The definition of a function."""
+    """A pickled function that was read from the history, to run its tasks after a restart.
+
+    Tasks refer to it by `digest`. `data` is the pickle, and `frames` are its large buffers.
+    """
 
     digest: Digest
     name: str
@@ -61,7 +64,10 @@ class RestoredFunction(msgspec.Struct, frozen=True):
 
 
 class Restored(msgspec.Struct):
-    """One page of pending tasks. Only the first page lists engines."""
+    """One page of the unfinished tasks that a restarted controller reads from the history.
+
+    It has the functions that these tasks need. Only the first page lists the engines.
+    """
 
     tasks: list[RestoredTask]
     functions: list[RestoredFunction]  # used by the tasks of this page

@@ -263,7 +263,10 @@ class Shelf:
 
     @property
     def is_of_earlier_release(self) -> bool:
-        """Whether a release before 0.7.0 has created this folder of cached results."""
+        """Whether a release before 0.7.0 has created this folder of cached results.
+
+        Such a release has computed the keys of results differently.
+        """
         try:
             with open_own(self.path / _ABOUT) as file:
                 return _KEYS_VERSION not in json.load(file)

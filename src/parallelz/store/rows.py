@@ -114,7 +114,9 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class TableRows:
-    """The rows of a batch of records, by table.
+    """Converts a batch of history records into the rows to write, grouped by table.
+
+    A task that is submitted and ends within the batch gets one row, which is written only once.
 
     Attributes
     ----------
@@ -254,7 +256,11 @@ class TableRows:
 
 
 def shared_by_tasks(record: SubmissionRecord) -> Row:
-    """Return the columns from `name` to `options`, which the tasks of a call share."""
+    """Return the values of the history's columns that all tasks of one submission share.
+
+    These are the function's name and digest, the times of submission and arrival, the label,
+    the tags, the dependencies `after` and `follow`, and the options.
+    """
     message = record.message
     times_s = (_number(message.submitted_s), record.arrived_s)
     return (record.name, message.digest, *times_s, *_marks(message.options))
@@ -266,7 +272,11 @@ def ended_row(row: Row, end: Row) -> Row:
 
 
 def orphan_row(task_id: str, end: Row) -> Row:
-    """Return the row of a task whose submission was lost."""
+    """Return a history row for a task whose end is known, but whose submission is not.
+
+    `end` has the columns of the outcome. The other columns are None, except for the ids of the
+    task and its client.
+    """
     return (task_id, session_of(TaskId(task_id)), *(None,) * (END - 2), *end)
 
 

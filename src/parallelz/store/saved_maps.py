@@ -57,7 +57,11 @@ ItemEnd = tuple[int, TaskEnded, Sequence[Frame]]
 
 
 class About(msgspec.Struct):
-    """What is known about a map when it is submitted."""
+    """The description of a map with ``save_as=``, which is stored beside its results.
+
+    It has what is known at submission, such as the map's name, its function's name and its
+    number of items. `id` is random, and tells it from a deleted map with the same name.
+    """
 
     name: str
     function: str
@@ -70,7 +74,11 @@ class About(msgspec.Struct):
 
 
 class Attempt(msgspec.Struct, array_like=True):
-    """Tasks with consecutive numbers that were submitted for some items."""
+    """Records which tasks were submitted for which items of a map with ``save_as=``.
+
+    `items` are indices into the map. Their tasks belong to the client `session_id`, and have
+    consecutive numbers from `first_number` on.
+    """
 
     submitted_s: float
     session_id: SessionId
@@ -79,7 +87,10 @@ class Attempt(msgspec.Struct, array_like=True):
 
 
 def key_of(*parts: object) -> bytes:
-    """Return a key for data of a saved map that is not counted among its results."""
+    """Return a key for data of a saved map that is not counted among its results.
+
+    `parts` name the data, as in ``key_of("failure", 7)`` for the failures of item 7.
+    """
     return digest_of([repr(parts).encode()])[: _KEY_BYTES - len(AUXILIARY)] + AUXILIARY
 
 

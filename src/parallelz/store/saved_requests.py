@@ -46,7 +46,11 @@ class Request(msgspec.Struct, Generic[T], tag=True):
         raise NotImplementedError
 
     def answer_in(self, reply: bytes) -> T:
-        """Return the answer in what `serve` has returned, or raise its error."""
+        """Decode the `reply` that the host of the saved maps has sent to this request.
+
+        Return the answer. If the request has failed there, raise FileExistsError,
+        PermissionError or OSError with the host's message.
+        """
         error, answer = msgspec.msgpack.decode(reply, type=tuple[str, msgspec.Raw])
         if error:
             kinds = {each.__name__: each for each in (FileExistsError, PermissionError)}

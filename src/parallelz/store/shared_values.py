@@ -43,7 +43,12 @@ def is_key(value: object) -> TypeGuard[bytes]:
 
 
 def take_out(tasks: dict[str, Row]) -> list[Row]:
-    """Replace long values in these rows with their keys; return the rows of `shared_values`."""
+    """Replace long values in these rows with their keys; return the rows of `shared_values`.
+
+    `tasks` has rows of the history by task id, and is changed in place. Many tasks may have the
+    same long options or dependencies, which are thus stored only once. The result has pairs of
+    key and value.
+    """
     keys: dict[bytes, bytes] = {}
     for task_id, row in tasks.items():
         if row[_OPTIONS] is None or len(row[_OPTIONS]) <= INLINE_BYTES_MAX:

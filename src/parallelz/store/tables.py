@@ -28,7 +28,10 @@ _PUT_SHARED = "INSERT INTO shared_values VALUES (?, ?) ON CONFLICT DO NOTHING"
 
 
 class Tables(slices.Tables):
-    """The tables of a database, in one transaction. A subclass has the dialect."""
+    """Reads and writes the history's SQL tables within one transaction.
+
+    This class has what SQLite and PostgreSQL share, and a subclass has the dialect of each.
+    """
 
     NEXT_ROWID: str  # an expression: the rowid after all tasks
     NEXT_PAGE: str  # finds where a page ends, given two rowids and its number of tasks

@@ -54,12 +54,18 @@ class Connection(psycopg.Connection[tuple[Any, ...]]):
             raise NoAnswer(str(error)) from None
 
     def begin(self) -> None:
-        """Begin a transaction in the schema of parallelz."""
+        """Begin a transaction that finds the tables of parallelz, and has time limits.
+
+        The settings last only for this transaction, because a pooler may share the session.
+        """
         self.execute(_SETTINGS, prepare=False)
 
 
 def _limited(gen: PQGen[T], timeout_s: float) -> PQGen[T]:
-    """Run a generator of psycopg for at most `timeout_s`."""
+    """Run `gen`, a database operation of psycopg; raise TimeoutError after `timeout_s`.
+
+    Without this, a server that does not answer would block the history for ever.
+    """
     deadline_s = time.monotonic() + timeout_s
     try:
         wanted = next(gen)

@@ -88,7 +88,10 @@ def columns_to_check(keys: Sequence[str]) -> dict[str, str]:
 
 
 class Signer:
-    """Signs rows, and checks the signatures of rows.
+    """Signs the pickles that go into a shared database, and checks those that are read.
+
+    Unpickling can run any code, and other people may write to the same tables. So arguments and
+    results are withheld unless one of this user's keys has signed them.
 
     Parameters
     ----------
@@ -103,7 +106,10 @@ class Signer:
         self._hashes = {part: [_keyed(key, part) for key in keys] for part in _PARTS}
 
     def signed(self, row: Row) -> Row:
-        """Append the values of `SIGNATURE_COLUMNS` to a row of `COLUMNS`."""
+        """Return a task's row with two signatures appended: for its call and for its result.
+
+        They prove later that this user has written the pickles. A part without data gets None.
+        """
         signatures = []
         for part in _PARTS:
             values = _VALUES[part](row)
@@ -143,7 +149,11 @@ class Signer:
         return b"".join(signatures)
 
     def fits_task(self, record: dict[str, Any]) -> bool:
-        """Return whether function, options and arguments of a task or a slice are signed."""
+        """Return whether a stored task has a valid signature of this user, so that it may run.
+
+        The signature covers its function, options and arguments. A `record` with ``items``
+        stands for several tasks of a map, all of which must be valid.
+        """
         if "items" not in record:
             return self._fits(_TASK, record)
         task, signatures = dict(record), record[_TASK.signature] or b""

@@ -66,7 +66,7 @@ _REFUSALS = (
 
 
 class _Pruning(Pruning):
-    """Measures the tasks of one cluster.
+    """Measures one cluster's tasks in PostgreSQL, to find out whether old ones must be deleted.
 
     This reads all of them, so it is repeated only when their number has grown by a 20th. Until
     then, the history may exceed its limits by that much.

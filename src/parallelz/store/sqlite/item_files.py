@@ -95,7 +95,7 @@ class ItemFiles:
     def append(
         self, frames: Sequence[Buffer], file_bytes: int, *, syncs: bool = False
     ) -> Extent:
-        """Write frames, and return where they are.
+        """Append buffers with large items of maps to the latest file; return where they are.
 
         Parameters
         ----------
@@ -123,12 +123,12 @@ class ItemFiles:
         return Extent(self._number, start, sizes)
 
     def retire(self, number: int) -> None:
-        """Append nothing more to a file."""
+        """Make sure that no more items go to the file `number`, because it will be removed."""
         if number == self._number:
             self._end = 0
 
     def remove(self, numbers: Iterable[int]) -> None:
-        """Remove files."""
+        """Delete the files with these numbers, whose items the history no longer needs."""
         for number in numbers:
             self.retire(number)
             files.remove(self._path(number))
@@ -138,11 +138,15 @@ class ItemFiles:
         return _numbers_of(self._database)
 
     def size(self, number: int) -> int:
-        """Return the size of a file."""
+        """Return the size in bytes of the item file `number`, including its unused parts."""
         return self._path(number).stat().st_size
 
     def frames_in(self, extent: Extent) -> list[Buffer]:
-        """Return frames that are only read when they are needed."""
+        """Return lazy buffers for the items that one journal entry has stored in a file.
+
+        `extent` says where they are. They are read only when they are used, so large items can
+        stay in their file when the entry is turned into rows.
+        """
         refs = (SharedRef("", each.file, 0, each.start, each.size) for each in extent.items())
         return [FiledFrame(ref, self) for ref in refs]
 

@@ -158,7 +158,7 @@ def up_to_date(path: Path) -> Iterator[Path]:
 
 
 class EndedTasks:
-    """Reads each task of a run once, soon after it has ended.
+    """Follows the history of a cluster: each `read` returns the tasks that have newly ended.
 
     Parameters
     ----------

@@ -404,7 +404,11 @@ class SqliteStore(Store):
             return number not in self._files.numbers()
 
     def _move_items(self, number: int) -> None:
-        """Replace a file of items, so that even a power failure loses none."""
+        """Copy the items still in use from the file `number` to a newer one, and delete it.
+
+        This frees the room of its unused items. The copies and their rows are synced to the
+        disk first, so that even a power failure loses nothing.
+        """
         with self._failures():
             self._connected().execute("PRAGMA synchronous = FULL")
             try:

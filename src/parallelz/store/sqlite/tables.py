@@ -234,7 +234,11 @@ class SqliteTables(Tables):
             self.put_payloads(_PUT_LARGE.format(name=name, part=part), large[name])
 
     def put_payloads(self, statement: str, rows: Sequence[Row]) -> None:
-        """Run a statement that inserts into `payloads`, and count the items in files."""
+        """Run an SQL `statement` for each row, to insert large arguments or results of tasks.
+
+        For those that lie in files beside the database, this also adds to each file's count of
+        used bytes, which decides when the file can be removed.
+        """
         if rows:
             last = self.number("SELECT max(rowid) FROM payloads")
             self.put_each(statement, rows)
