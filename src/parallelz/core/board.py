@@ -323,7 +323,7 @@ class Board:
             self.check_direct_tasks(engine)
 
     def _limit(self, engine: Engine) -> None:
-        """Enforce the time limit of the task that is running now."""
+        """Start the `max_runtime` timer of an engine's running task, if it has that limit."""
         task = engine.placed.first
         if task is not None and task.options is not None and task.options.max_runtime_s > 0:
             due_s = engine.since_s + task.options.max_runtime_s
