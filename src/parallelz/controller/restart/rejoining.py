@@ -416,7 +416,11 @@ class Rejoining:
         self._ask(resume, now_s)
 
     def handled(self, link: Link, number: int, now_s: float) -> None:
-        """Record that an envelope was handled; it may be the last one that was sent again."""
+        """Note that the envelope `number` on `link` was handled; a client's return may end.
+
+        After a restart, a client sends its unacknowledged envelopes again. After the last of
+        them, the tasks that it awaits and that nobody knows are reported to it as lost.
+        """
         resume = self._resumes.get(link.session.id)
         if resume is not None and link is link.session.bulk and number >= resume.last_number:
             del self._resumes[link.session.id]
