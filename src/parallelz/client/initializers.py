@@ -117,7 +117,10 @@ def for_pool(connection: Connection, pool: Initializers, function: Function) -> 
 
 
 def _own_variables() -> list[tuple[str, dict[str, object]]]:
-    """Return the globals of the script, under the name "", and those of the user's modules."""
+    """Return a pair of name and globals for the script, named "", and each user's module.
+
+    The caller searches them for variables that refer to an initializer's arguments.
+    """
     own = [name for name in user_modules.current().sources if name in sys.modules]
     return [("", script_globals()), *((name, vars(sys.modules[name])) for name in own)]
 
@@ -143,7 +146,11 @@ def _inherited_state(connection: Connection, origin: Origin, otherwise: Digest) 
 
 
 def state_of_step(definition: Definition, call: Payload) -> Digest:
-    """Return a digest of an initializer's pickled function and pickled arguments."""
+    """Return a digest of an initializer's pickled function and pickled arguments.
+
+    Comparing two such digests shows whether either has changed since it was sent to the
+    engines.
+    """
     return digest_of([definition.digest, call.data, *map(view_of, call.buffers)])
 
 

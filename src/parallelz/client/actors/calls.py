@@ -147,7 +147,11 @@ class Caller:
         return self._submit(name, (operation, *args), kwargs, self._options)
 
     def warn_of_twins(self) -> None:
-        """Warn once if an open actor draws the same random numbers."""
+        """Warn once if another open actor was seeded like this one.
+
+        Both would draw the same random numbers. That happens if the user calls
+        ``with_flags(seed=1)`` anew for each actor.
+        """
         twins, self.twins = self.twins, []
         if self.random_key and any(k.random_key and k.closing is None for k in twins):
             name, seed, _ = self.random_key

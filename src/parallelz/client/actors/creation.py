@@ -150,7 +150,12 @@ def _candidates(view: CreatingView, options: TaskOptions, what: str) -> list[Eng
 
 
 def _emptiest(own: OwnActors, engine_ids: list[EngineId], what: str) -> EngineId:
-    """Return the engine with the fewest actors; among equals, an idle and an ordinary one."""
+    """Choose the engine for a new actor: the one in `engine_ids` with the fewest actors.
+
+    Among equals, prefer an idle one, and then the one with the fewest labels and resources.
+    `own` has this client's actors. `what` names the new actor in the error if all engines are
+    leaving.
+    """
     connection, present = own.connection, own.connection.ledger.engines
     status = connection.answer_to(lambda number: AskQueues(number, engine_ids), QueueStatus)
     # The controller may not know yet which of this client's actors are closed.

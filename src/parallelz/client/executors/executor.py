@@ -225,7 +225,10 @@ class TaskFuture(Future[T]):
             self.set_result(cast(T, outcome))
 
     def _take(self) -> bool:
-        """Return whether the caller is the first, and so the one that sets the result."""
+        """Claim the right to set this future's result; return False if it is already claimed.
+
+        Several threads may notice the end of the task, but only one may set the result.
+        """
         with self._executor.lock:
             is_first, self._is_taken = not self._is_taken, True
             if is_first and not self._is_output_seen:
@@ -698,7 +701,11 @@ class ExecutorMaps:
 
 
 def _take(group: Group, index: int, show: Show) -> tuple[list[Any], int]:
-    """Return the values of the next tasks that have ended, and how many tasks these are."""
+    """Return the values of an executor's map from the finished task at `index` on.
+
+    Also return how many tasks these cover, because results that arrived together are taken
+    together. Raise the task's error if it has failed. `show` prints a task's output.
+    """
     if group.lengths[index] == 1 and (values := group.sliced.starting_at(index)) is not None:
         values[:] = map(with_writable_arrays, values)
         return values, len(values)

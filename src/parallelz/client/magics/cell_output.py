@@ -31,7 +31,7 @@ class HeldText:
         self._since_s: float | None = None  # None: there is no text
 
     def add(self, number: int, text: str, now_s: float) -> None:
-        """Add text of a task."""
+        """Hold back text that the task `number` has written at `now_s`, until `take`."""
         if text:
             self.texts[number] += text
             if self._since_s is None:

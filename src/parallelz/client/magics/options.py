@@ -43,7 +43,10 @@ class CellOptions:
 def make_parser(
     magic: str, *groups: Callable[[MagicArgumentParser], None]
 ) -> MagicArgumentParser:
-    """Return the parser for the options of a magic, which these functions add."""
+    """Return the argument parser of the IPython magic that is named `magic`.
+
+    Each function in `groups` is called with the parser, and adds some of its options.
+    """
     parser = MagicArgumentParser(magic)  # type: ignore[no-untyped-call]
     parser.allow_abbrev = False
     for add_group in groups:

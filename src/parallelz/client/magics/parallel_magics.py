@@ -75,7 +75,11 @@ class AutoPx:
         self.is_paused = False
 
     def __call__(self, lines: list[str]) -> list[str]:
-        """Return the lines that run here instead of a cell."""
+        """Rewrite a cell's lines into a call of ``%%px``, so that it runs on the engines.
+
+        IPython calls this for each cell while ``%autopx`` is on. Cells that must run locally
+        are returned unchanged.
+        """
         cell = "".join(lines)
         if self.is_paused or not cell.strip() or _STAYS_HERE.match(cell.lstrip()):
             return lines

@@ -113,7 +113,11 @@ def _summary(name: str, text: str, total: float, count: int) -> str:
 
 
 def _metric(name: str, text: str, samples: Samples, kind: str = "") -> str:
-    """Return the lines of a metric. By convention, only counters end in ``_total``."""
+    """Return one metric in the text format of Prometheus, with `text` as its help line.
+
+    `samples` maps what follows the name, such as labels, to values. Without a `kind`, a name
+    that ends in ``_total`` is a counter, and any other is a gauge.
+    """
     name = f"parallelz_{name}"
     kind = kind or ("counter" if name.endswith("_total") else "gauge")
     lines = (f"{name}{suffix} {value}\n" for suffix, value in samples.items())

@@ -332,7 +332,11 @@ def findings(run: PastRun) -> Iterator[str]:
 
 
 def _tail(run: PastRun) -> tuple[float, PastTask]:
-    """Return when half of the engines had ended their last task, and the last task of all."""
+    """Return when half of the engines had ended their last task, and the last task of all.
+
+    With these, the report can point out that a few slow tasks at the end have left engines
+    idle.
+    """
     by_end = sorted(run.tasks, key=attrgetter("completed_s"))
     last = {task.engine: task.completed_s for task in by_end}
     # An engine that has left is not waiting for work.

@@ -65,7 +65,10 @@ class Tasks(Protocol):
 
 
 def ends_quietly(connection: Connection, call: Submission | None) -> bool:
-    """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output."""
+    """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output.
+
+    The caller can then skip the cost of setting up a display of progress and output.
+    """
     if call is None or is_on_engine():  # in a task, the wait would delay lending its engine
         return False
     if not connection.wait(lambda: not call.pending_count, SHORT_CALL_S):
@@ -311,7 +314,11 @@ class _Progress:
         ]
 
     def _reason(self, sentence: str) -> str:
-        """Return what to show, given why the first unfinished task is not running."""
+        """Return the explanation to show while the progress bar stands still.
+
+        `sentence` says why the first unfinished task is not running. This appends why there are
+        no engines, or that tasks of the user's earlier calls are still unfinished.
+        """
         if not self._connection.ledger.engines and (cause := self._connection.why_no_engines()):
             return f"{sentence}. {cause}"
         ours = {each for each in self._tasks._submissions() if each.pending_count}

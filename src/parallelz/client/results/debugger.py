@@ -154,7 +154,12 @@ def converse(
 def _take_turn(
     connection: Connection, debugged: Debugged, show_output: Callable[[], object]
 ) -> bool:
-    """Wait for the engine, show its output, and answer; return whether the debugger is open."""
+    """Run one exchange between the user and the debugger of a task on an engine.
+
+    Wait for the debugger's next message and print it, after the task's own output
+    (`show_output`). If it is a prompt, send the user's reply. Return whether the debugger is
+    still open.
+    """
     awaited, number = connection.ledger.awaited, number_of(debugged.task_id)
     connection.wait(lambda: bool(debugged.said) or number not in awaited)
     if not debugged.said:

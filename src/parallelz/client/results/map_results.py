@@ -466,7 +466,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return is_large or bool(held_among(self._notable_places()))
 
     def _may_have_changed(self, number: int) -> bool:
-        """Return whether the program has read the value of a task, and can change it."""
+        """Return whether the program may have changed the result of a task in place.
+
+        That is so once it has read a mutable value. Another map that takes this result as its
+        input must then get the program's value, and not the one that the task returned.
+        """
         if self._values is not None and number in self._values:
             return not (is_read_only(self._values[number]) or has_failed(self._places[number]))
         return self._sliced.has_loaded and self._sliced.around(number) is not None
@@ -619,7 +623,10 @@ class _Released(itertools.chain[T]):
 
 
 def _released(items: Iterable[T]) -> Iterator[T]:
-    """Read all items now; return an iterator that holds none that it has yielded."""
+    """Read all items now; return an iterator that drops each item as it yields it.
+
+    A large result can then be freed as soon as its consumer is done with it.
+    """
     left = deque(items)
     return _Released(map(deque.popleft, itertools.repeat(left, len(left))))
 

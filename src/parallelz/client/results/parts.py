@@ -56,7 +56,11 @@ def join(parts: Sequence[object], dist: str = "b") -> object:
 
 
 def is_part(candidate: object) -> TypeGuard[Iterable[Item]]:
-    """Whether this is a slice of the sequence, and not a single item, as a str may be."""
+    """Return whether an engine's value is a series of items, such as a list or an array.
+
+    Anything else, including a string, counts as a single item when the engines' values are
+    joined.
+    """
     if isinstance(candidate, list | tuple | range):
         return True
     kind = kind_of(candidate)

@@ -90,7 +90,7 @@ class RecordedTask(Submission):
         return self.recorded_id
 
     def lose(self, why: str) -> None:
-        """End the task without a result."""
+        """Mark the task as lost, so that reading its result raises `TaskLost` with `why`."""
         ended = TaskEnded(self.recorded_id, "lost", NOWHERE, error=ErrorInfo("TaskLost", why))
         self.take(0, Answer.of(ended, (), time.time(), ""))
 

@@ -140,7 +140,11 @@ def pick(
     value_at: Callable[[int], object],
     error_of: Callable[[list[Failed], int], Exception],
 ) -> object:
-    """Return some of `count` values by index or slice; raise the error of any that failed."""
+    """Implement ``result[key]`` for a result with `count` values and an index or a slice.
+
+    `value_at` returns the value at an index, or `Failed`. A failed item raises its error. For a
+    slice, `error_of` builds one exception from the failures and the number of chosen items.
+    """
     numbers = range(count)[key]
     if not isinstance(numbers, range):
         if isinstance(value := value_at(numbers), Failed):

@@ -235,7 +235,7 @@ class CallWhenDone:
             self.take_end("")
 
     def take_end(self, reason: str) -> None:
-        """Call the function, unless it was called before."""
+        """Run the callback because the connection has ended, unless it has already run."""
         for function in self._once:
             function()
 
@@ -310,7 +310,11 @@ def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], boo
 def first_ended(
     places: Sequence[TaskRef], return_when: ReturnWhen, is_ready: Callable[[], bool]
 ) -> Iterator[Callable[[], bool]]:
-    """Yield a function that checks whether the wait for the first end or failure is over."""
+    """Yield a function that says whether a wait for the first of these tasks is over.
+
+    With `return_when` "FIRST_COMPLETED", it returns True once any task has ended, and otherwise
+    once any has failed. It also does so whenever `is_ready` does.
+    """
     if return_when not in get_args(ReturnWhen):
         raise ValueError(
             f"return_when is one of {', '.join(get_args(ReturnWhen))}, not {return_when!r}"

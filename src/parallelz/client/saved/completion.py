@@ -87,7 +87,11 @@ def _options_of(
 def _missing(
     connection: Connection, saved: SavedMap, tasks: Sequence[SavedTask]
 ) -> tuple[list[int], int]:
-    """Return the items that must run again, and the number of unfinished ones."""
+    """Return the indices of a saved map's items that must run again, and a count of others.
+
+    An item must run again if it has no undamaged result, and its task is not pending. The count
+    says how many items lack a result because their tasks are still pending.
+    """
     statuses = statuses_of(connection, tasks)
     saved.results.refresh()
     whole = saved.results.whole_among(task.item for task in tasks)

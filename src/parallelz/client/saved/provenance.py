@@ -185,7 +185,11 @@ def _parts_of(root: object) -> dict[str, bytes]:
 
 
 def _simple_parts_of(root: object) -> Iterator[tuple[str, bytes]]:
-    """Yield digests of the code alone, and of its global numbers and strings."""
+    """Yield labelled digests of the functions in `root`, and of the simple globals they read.
+
+    Simple values are numbers, strings and the like; other data is ignored. Comparing the
+    digests tells a later program what has changed since a map was saved.
+    """
     for each in _functions_in(root):
         yield f"the code of {each.__qualname__}", digest_of_code(each.__code__)
         for name in facts_of(each.__code__).global_names:

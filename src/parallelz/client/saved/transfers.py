@@ -39,7 +39,7 @@ class Meter:
         self._waited_s += time.monotonic() - begin_s
 
     def advance(self, nbytes: int) -> None:
-        """Count bytes, and print a line if one is due."""
+        """Count `nbytes` more as transferred, and print the progress of a slow transfer."""
         self._done_bytes += nbytes
         is_over = self._done_bytes >= self.total_bytes
         if self._has_begun if is_over else self._waited_s >= self._due_s:
@@ -143,5 +143,5 @@ class RemoteShelf:
                 meter.advance(len(page))
 
     def request_to_add(self, key: bytes, data: bytes) -> Write:
-        """Return a request that stores one record."""
+        """Return an unsent request that writes one record to a new file of a saved map."""
         return Write(*self._where, new_log_name(), 0, b"".join(pieces_of(key, data, ())))

@@ -427,7 +427,11 @@ class Pump:
         self._say_goodbye()
 
     def _log_notices(self) -> None:
-        """Log notices, unless a thread starts to wait, which turns them into warnings."""
+        """Write queued warnings to the log once they have waited for `NOTICE_DELAY_S`.
+
+        Until then, a thread of the user that waits for a result can issue them as proper
+        warnings.
+        """
         if self.notices:
             self._noticed_s = self._noticed_s or time.monotonic()
             if time.monotonic() - self._noticed_s >= NOTICE_DELAY_S:

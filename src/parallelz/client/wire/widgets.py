@@ -52,7 +52,10 @@ class WidgetState:
             widgets[self.model_id] = self
 
     def take(self, data: Mapping[str, Any], buffers: Sequence[Any]) -> None:
-        """Store new values, which the engine or the user has set."""
+        """Update the client's copy of a task's widget with values from the engine or browser.
+
+        `data` is the content of a Jupyter widget message, and `buffers` has its binary values.
+        """
         if not isinstance(state := data.get("state"), Mapping):
             return
         new = {
@@ -86,7 +89,7 @@ class WidgetState:
         raise AttributeError(name)
 
     def get_state(self, **_: object) -> dict[str, Any]:
-        """Return the values, with the binary ones in their places."""
+        """Return a copy of the widget's attributes, with binary values put back in place."""
         state = copy.deepcopy(self._state)
         for path, buffer in self._buffers.items():
             place: Any = state
@@ -141,7 +144,11 @@ class WidgetViews:
         self._copies: dict[str, WidgetState] = {}
 
     def take(self, message: WidgetsChanged) -> None:
-        """Pass changes on to the browser. The thread that drives the connection calls this."""
+        """Show in the notebook how the widgets of an engine's tasks have changed.
+
+        The engine gets a confirmation. The thread that receives the client's messages calls
+        this.
+        """
         is_shown = is_notebook()
         if is_shown and message.number > self._seen.get(message.engine_id, 0):
             self._seen[message.engine_id] = message.number

@@ -125,7 +125,11 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
 
 
 class Answers(Sequence[Answer | None]):
-    """The answers of several tasks. Those in slices become objects only when they are read."""
+    """A sequence with the outcome of each task of a submission, or None while it is pending.
+
+    Results that arrived together are stored as one compact object, and get their own `Answer`
+    only when they are read. That saves memory in large maps.
+    """
 
     __slots__ = ("_kept",)
 
@@ -441,7 +445,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self.inputs.pop(index, None)
 
     def _settle_live(self, index: int, answer: Answer) -> None:
-        """Drop live output, because the answer has it all, unless the engine has died."""
+        """Discard the output that a task streamed while running, now that it has ended.
+
+        Its final `answer` has the complete output. If that is missing, as when the engine has
+        died, the streamed output is kept instead.
+        """
         assert self.live is not None
         live = self.live.get(index)
         if live is not None:
