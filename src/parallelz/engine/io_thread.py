@@ -180,7 +180,12 @@ class IoThread:
             self._shared.kept.files.mappings.expire()
 
     def _introduce(self, _: int) -> list[Item]:
-        """Return what a new controller must know about this engine."""
+        """Return the messages, with their buffers, that a new controller needs from here.
+
+        They name the tasks that have started on this engine and its open actors, and repeat the
+        results and widget updates that are not acknowledged. So no task runs twice, and no
+        result is lost.
+        """
         task_ids, runs, count = self._shared.queue.begin(self._control.controller_id)
         count = -1 if self._parent is None else count
         returned: Item = (EngineReturned(task_ids, runs, count, list(actors.open)), ())

@@ -240,7 +240,10 @@ class StackDump:
             stack_dumps.request(pid)
 
     def look(self, now_s: float) -> Stacks | None:
-        """Return the stack, or None if it has not arrived yet."""
+        """Return the stack that the signalled engine has written; None if it is still missing.
+
+        After `DUMP_TIMEOUT_S`, return what there is, with a remark on the state of the process.
+        """
         if not stack_dumps.CAN_DUMP:
             return parse_dump(b"", f"{HOLDS_GIL}; this system cannot show which call")
         text = read_at(self._fd, DUMP_BYTES_MAX, SPARE_START)

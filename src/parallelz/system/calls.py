@@ -102,6 +102,8 @@ def _checked(descriptor: int) -> int:
 def find_malloc_trim() -> Callable[[int], object]:
     """Return glibc's `malloc_trim`, or a no-op: other C libraries free memory by themselves.
 
+    Calling it with 0 gives the memory that this process has freed back to the system.
+
     It is also a no-op while no file can be opened to load it.
     """
     if sys.platform != "linux":

@@ -76,7 +76,11 @@ class Leftovers:
         return is_leaking
 
     def settle(self) -> None:
-        """Note that the idle engine has shrunk, for example because a result has left."""
+        """Lower the idle engine's recorded size if it has shrunk, as after sending a result.
+
+        The supervisor subtracts that size from its measurements, to tell what the next task
+        uses.
+        """
         if (size := private_bytes()) < self._held_bytes:
             self._held_bytes = size
             self._publish()

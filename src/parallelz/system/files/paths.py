@@ -41,7 +41,11 @@ def with_slashes(name: str) -> str:
 
 
 def route_through_stat() -> None:
-    """Make `os.path.exists` and its like call `os.stat`, which on Windows they do not."""
+    """Make `os.path.exists` and its like call `os.stat`, which on Windows they do not.
+
+    The cache of results wraps `os.stat` to see which files a task looks at, and would otherwise
+    miss these calls.
+    """
     for name in ("exists", "lexists", "isfile", "isdir", "islink"):
         if isinstance(getattr(os.path, name), BuiltinFunctionType):
             setattr(os.path, name, getattr(genericpath, name))

@@ -1,4 +1,4 @@
-"""Files on Linux and macOS."""
+"""The Linux and macOS versions of the package's calls to open, read and remove files."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ read_at, write_at, rename, replace = os.pread, os.pwrite, os.rename, os.replace
 
 
 def open_fd(path: str | os.PathLike[str], flags: int) -> int:
-    """Open a file, which is private if it is new."""
+    """Open a file like `os.open`; only this user can access a newly created one."""
     return os.open(path, flags, 0o600)
 
 
 def read_into(fd: int, view: memoryview, offset: int) -> int:
-    """Read into a buffer; return the number of bytes."""
+    """Read a file from `offset` into a buffer; return how many bytes were read."""
     if not hasattr(os, "preadv"):  # a Python that was built for macOS before 11
         data = os.pread(fd, min(len(view), 2**24), offset)
         view[: len(data)] = data

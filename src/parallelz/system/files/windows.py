@@ -1,4 +1,7 @@
-"""Files on Windows."""
+"""Opens, reads, renames and removes files on Windows as they would behave on POSIX.
+
+A file can be removed while it is open, and a call that finds its file in use is tried again.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,10 @@ class Overlapped(ctypes.Structure):
 
 
 def open_fd(path: str | os.PathLike[str], flags: int) -> int:
-    """Open a file, which is private if it is new."""
+    """Open a file like `os.open`, but let others rename or remove it while it is open.
+
+    Return its descriptor. Only this user and the system can access a newly created file.
+    """
     access: int = _winapi.FILE_GENERIC_READ
     if flags & (os.O_WRONLY | os.O_RDWR):
         access |= _winapi.FILE_GENERIC_WRITE
@@ -94,7 +100,7 @@ def read_at(fd: int, nbytes: int, offset: int, /) -> bytes:
 
 
 def read_into(fd: int, view: memoryview, offset: int) -> int:
-    """Read into a buffer; return the number of bytes."""
+    """Read a file from `offset` into a buffer; return how many bytes were read."""
     if not view.nbytes:
         return 0
     start = ctypes.byref(ctypes.c_char.from_buffer(view))

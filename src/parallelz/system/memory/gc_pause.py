@@ -12,7 +12,11 @@ LOAD_BYTES_MIN = 64 * 1024  # a smaller pickle loads about as quickly as the col
 
 
 class GcPause:
-    """Counts the threads that have paused the collector."""
+    """Counts the threads that have paused the garbage collector, so that a fork can resume it.
+
+    Such a thread does not exist in the fork, where the collector would otherwise stay off
+    forever.
+    """
 
     def __init__(self) -> None:
         self.count = 0

@@ -16,7 +16,11 @@ from parallelz.system.files.descriptors import may_keep_another
 
 
 class OpenedFile(NamedTuple):
-    """A file that a process holds open, in the state that it had at one time."""
+    """Tells another process on this host how to open a file that the program has mapped.
+
+    `descriptor_path` leads to the program's descriptor in /proc, which works even if `path` has
+    been replaced. The other fields verify that what is opened is still the same file.
+    """
 
     path: str
     descriptor_path: str

@@ -29,7 +29,11 @@ _ENTRY_BYTES = 8
 
 
 class PrivateMemory(mmap.mmap):
-    """Memory of which no other process knows."""
+    """An anonymous mapping that no other process shares.
+
+    The class tells it apart from the user's shared memory, which other processes map instead of
+    getting a copy.
+    """
 
 
 def private_memory(nbytes: int, *, in_huge_pages: bool = False) -> mmap.mmap:

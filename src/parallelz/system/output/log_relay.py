@@ -165,7 +165,11 @@ def _needs_program(handler: logging.Handler) -> bool:
 
 
 class _Relay(logging.Handler):
-    """On an engine, the handler of each logger that has one in the program."""
+    """A log handler on an engine that sends a task's records back to the user's program.
+
+    It is added to each logger that has a handler in the program, which then handles the
+    records.
+    """
 
     def emit(self, record: logging.LogRecord) -> None:
         if vars(record).get(_RELAYED):  # by a logger further down

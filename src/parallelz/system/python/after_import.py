@@ -16,7 +16,11 @@ class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a module that has a function to call, or None."""
+        """Find a module for which callbacks are registered, and make its import call them.
+
+        Return its spec, with a wrapped loader. Return None for any other module, so that Python
+        imports it as usual.
+        """
         if fullname not in _calls:
             return None
         others = (finder for finder in sys.meta_path if finder is not self)

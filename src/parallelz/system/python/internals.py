@@ -86,7 +86,10 @@ def set_class_attributes(kind: type, attributes: dict[str, object]) -> None:
 
 
 def attributes_in(reduction: object) -> dict[str, object]:
-    """Return the attributes in cloudpickle's reduction of a class by value.
+    """Return the attributes of a class, from the tuple with which cloudpickle pickles it.
+
+    `reduction` is that tuple, in the form of ``__reduce__``, for a class that travels with its
+    code instead of by name.
 
     This checks the whole layout, so the caller may take the reduction apart afterwards.
     """
@@ -201,7 +204,11 @@ def length_of_queue(queue: Private) -> int:
 
 
 def stop_recording_warnings() -> None:
-    """Make warnings print even inside ``catch_warnings(record=True)``, if Python allows it."""
+    """Make warnings print even inside ``catch_warnings(record=True)``, if Python allows it.
+
+    A worker that was forked inside such a block needs this. Its warnings would otherwise go to
+    its own copy of the list, which nobody reads.
+    """
     warnings = _module("warnings")
     with contextlib.suppress(AttributeError):
         if isinstance(warnings._showwarnmsg_impl.__self__, list):
@@ -241,7 +248,10 @@ def index_enum_member(member: Private) -> None:
 
 
 def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
-    """Return the random generators that `tempfile` uses for names, among these objects."""
+    """Return the random generators that `tempfile` uses for names, among these objects.
+
+    `tempfile` renews them after a fork, so they are no reason against preloading a module.
+    """
     kind = getattr(_module("tempfile"), "_RandomNameSequence", None)
     return [vars(each).get("_rng") for each in objects if type(each) is kind]
 
@@ -274,7 +284,11 @@ def reset_thread_pool(pool: Private) -> None:
 
 
 def reset_event_loop(loop: Private) -> None:
-    """In a fork, give an idle event loop its own selector and wake-up pipe, if possible."""
+    """In a fork, give an idle event loop its own selector and wake-up pipe, if possible.
+
+    Otherwise the fork would share both with its parent, and they could take each other's
+    events.
+    """
     with contextlib.suppress(AttributeError):
         if not (loop.is_running() or loop.is_closed()):
             make_pipe, watched = loop._make_self_pipe, dict(loop._selector.get_map())

@@ -14,7 +14,11 @@ from typing import Protocol
 
 
 class Lender(Protocol):
-    """The engine in this process, as seen by a task that waits for other tasks."""
+    """What code inside a task can ask of the engine or worker that runs it.
+
+    It can get the ids of the engine and the task, and have a function called after each task.
+    While it waits for other tasks, it can *lend* the engine to them, which prevents a deadlock.
+    """
 
     @property
     def engine_id(self) -> int:

@@ -34,7 +34,11 @@ NUMBERS = tuple(
 
 
 def pass_on_signal_error(error: BaseException) -> None:
-    """Raise an exception again if the handler of a signal has raised it."""
+    """Raise an exception again if the handler of a signal has raised it.
+
+    Call this where exceptions are caught and ignored. Otherwise a timeout that the user has set
+    with `signal.alarm` would be swallowed.
+    """
     handlers = map(getsignal, NUMBERS)
     codes = {getattr(handler, "__code__", None) for handler in handlers} - {None}
     trace = error.__traceback__
@@ -55,7 +59,12 @@ def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
 
 
 def pass_on_interrupt(error: BaseException) -> None:
-    """Raise an error again if it comes from a signal. Only the main thread gets Ctrl-C."""
+    """Raise a caught error again if Ctrl-C or a signal handler has caused it.
+
+    Code that ignores the errors of the user's code calls this, so that it swallows no
+    interrupt. A KeyboardInterrupt counts only in the main thread, because only that gets
+    Ctrl-C.
+    """
     is_main = threading.current_thread() is threading.main_thread()
     if is_main and isinstance(error, KeyboardInterrupt):
         raise error

@@ -1,4 +1,4 @@
-"""Who may use a file."""
+"""Describes a file's owner and permissions in the same terms on all systems."""
 
 from __future__ import annotations
 

@@ -29,7 +29,10 @@ def new_memory_file(name: str) -> int:
 
 
 def free_range(fd: int, start: int, end: int) -> None:
-    """Free a part of a file, to which others may append meanwhile."""
+    """Give back the memory of a file's bytes from `start` to `end`, if the system can.
+
+    The file keeps its size, so other processes may append to it meanwhile.
+    """
     with contextlib.suppress(OSError, ValueError):
         if sys.platform == "linux":
             with mmap.mmap(fd, end - start, offset=start) as old:

@@ -39,7 +39,10 @@ def reserve(fd: int, nbytes: int, /) -> None:
 
 
 def free_range(fd: int, start: int, end: int) -> None:
-    """Free a part of a file, to which others may append meanwhile."""
+    """Give back the storage of a file's bytes from `start` to `end`, if the system can.
+
+    The file keeps its size, so other processes may append to it meanwhile.
+    """
     _ask(fd, _FSCTL_SET_ZERO_DATA, struct.pack("qq", start, end))
 
 
