@@ -108,7 +108,7 @@ def read_into(fd: int, view: memoryview, offset: int) -> int:
 
 
 def write_at(fd: int, data: bytes | bytearray | memoryview, offset: int, /) -> int:
-    """Write bytes; return how many."""
+    """Write data to a file at `offset`, like `os.pwrite`; return the number of bytes."""
     data = bytes(data)  # ctypes takes no other read-only buffer
     return _transfer(_WriteFile, fd, data, len(data), offset)
 
