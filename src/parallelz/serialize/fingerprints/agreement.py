@@ -66,7 +66,12 @@ FolderReport = tuple[dict[str, State], dict[str, State]]
 
 
 class Report(NamedTuple):
-    """The files, folders and environment variables that one task of a cached call has used."""
+    """The files, folders and environment variables that one task of a cached call has used.
+
+    The engine sends it with the result, and the cache reuses that result only while these are
+    unchanged. `uses` has the state of each. `objection` is a reason not to store the result, or
+    "".
+    """
 
     uses: dict[Use, State]
     written: list[str]  # the names of those uses that are outputs
@@ -94,7 +99,11 @@ class Reported:
 
 
 class Property(NamedTuple):
-    """The memo of a `functools.cached_property` in one object."""
+    """The value that a `functools.cached_property` keeps in one object, which can be cleared.
+
+    `attributes` is that object's ``__dict__``, and `name` is the property's name. It has
+    `cache_clear`, so it can be treated like a function of `functools.cache`.
+    """
 
     attributes: dict[str, object]
     name: str

@@ -22,7 +22,10 @@ class _Reading(NamedTuple):
 
 
 class ArgumentHasher(ValueHasher):
-    """Gives the same digests as its base class, by replaying the bytes of shared values.
+    """Hashes the arguments of many calls for their cache keys, reading shared values once.
+
+    It records the bytes that such a value feeds to the hash, and replays them for later calls.
+    The digests are the same as those of `ValueHasher`.
 
     Attributes
     ----------

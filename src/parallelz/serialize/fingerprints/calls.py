@@ -88,7 +88,10 @@ NO_CONTEXT = Context()
 
 
 class CallKeys:
-    """The keys for the calls of one function.
+    """Computes the keys under which the cache stores the results of one function's calls.
+
+    The function and all that it depends on are hashed once, into `digest`. `key_of` then hashes
+    only the arguments of each call, so a key is valid only together with that digest.
 
     Parameters
     ----------
@@ -249,10 +252,11 @@ class CallKeys:
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:
-        """Return the key of the next call. Raises the same errors as the constructor.
+        """Return the cache key of a call's arguments, and what was found while hashing them.
 
-        The n-th of several equal calls gets its own key, because each may draw other random
-        numbers.
+        The latter is a `Context`, with the strings and paths that may name files. The n-th of
+        several equal calls gets its own key, because each may draw other random numbers. This
+        raises CannotCache if a change of an argument would not be noticed.
         """
         _, args, kwargs = call
         context = NO_CONTEXT
@@ -396,7 +400,11 @@ def _register(objects: Mapping[str, object], digest: bytes) -> dict[int, str]:
 
 
 class _NamingPickler(ByValuePickler):
-    """Pickles the classes and sentinels of the program by their names in `_unique`."""
+    """Pickles a result for the cache, with only names for the program's classes and sentinels.
+
+    A later run with the same cache key registers its own objects under these names. So the
+    result is loaded with that run's classes, and `isinstance` holds.
+    """
 
     unique: Mapping[int, str]
 

@@ -30,7 +30,10 @@ _CODE = (FunctionType, type, classmethod, staticmethod, property)
 
 
 class ChangeDigests:
-    """The digests of the changes that one map brings.
+    """Hashes what the program has changed in its modules, for the cache keys of one map.
+
+    So a result that was computed without a change, such as ``config.N = 5``, is not reused for
+    a map that has it.
 
     Parameters
     ----------

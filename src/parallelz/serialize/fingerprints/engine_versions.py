@@ -13,7 +13,10 @@ from parallelz.serialize.fingerprints.surplus import ENGINES_VERSION_OF, version
 
 
 class EngineVersions:
-    """The versions that the engines of one cached call should have, by distribution.
+    """Puts the engines' package versions into cache keys, and checks that engines have them.
+
+    `expected` has the version of each distribution on the engines. One that differs from the
+    client's enters the key, because a result depends on the version that has computed it.
 
     Parameters
     ----------

@@ -80,7 +80,11 @@ def tick_left_s(changed_ns: int) -> float:
 
 
 def wait_for_tick(changed_ns: int) -> None:
-    """Sleep until a new write would give a file a later timestamp than `changed_ns`."""
+    """Sleep until a new write would give a file a later timestamp than `changed_ns`.
+
+    The clock of a file system is coarse. Without this wait, a write just after the cache has
+    recorded the timestamp could go unnoticed.
+    """
     if left_s := tick_left_s(changed_ns):
         time.sleep(left_s)
 

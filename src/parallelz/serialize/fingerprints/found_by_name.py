@@ -26,7 +26,12 @@ _CODE = (FunctionType, type, ModuleType)
 
 
 def settable_data() -> dict[str, dict[str, bytes]]:
-    """Return digests of the data that the script may have set, by module and name."""
+    """Return digests of the data that the script may have set, by module and name.
+
+    These are the variables of the user's modules whose names occur in the script's text. A task
+    may load such a module by a computed name, and its cached result is then valid only while
+    these digests stay the same.
+    """
     sources = user_modules.current().sources
     words = {*chain(*map(user_modules.words_in, script_texts()))} if sources else set()
     return {name: digests for name in sources if (digests := digests_in(name, words))}

@@ -117,7 +117,11 @@ def _read_module(text: str) -> tuple[bytes, CodeType]:
 
 
 class Fingerprint:
-    """The digests of all parts of a function, class or other callable in its present state.
+    """Hashes everything that a function's results may depend on, for the keys of the cache.
+
+    That includes its code, helpers, globals and modules, and the versions of packages. Each
+    gets its own digest, so that a message can say what has changed. `root` may also be a class
+    or another callable.
 
     Parameters
     ----------
@@ -238,7 +242,11 @@ class Fingerprint:
         return label if count == 1 else f"{label} (#{count})"
 
     def _name_of(self, code: Any) -> str:  # noqa: ANN401 - see `ValueHasher`
-        """Return what stands for code in the digest of a value, and note that it is used."""
+        """Return the name under which a function, class or module enters a value's digest.
+
+        The user's own code is also queued to be hashed itself. For a library, its version is
+        added to the fingerprint instead.
+        """
         if isinstance(code, ModuleType | ModuleName):
             name = code if isinstance(code, ModuleName) else code.__name__
             if name in MAIN_HOMES:
@@ -268,7 +276,11 @@ class Fingerprint:
         return label
 
     def _follow(self) -> None:
-        """Add the code that was found, and all that it refers to."""
+        """Hash the functions and classes found so far, and all that they refer to in turn.
+
+        This repeats until nothing new is found, so that a change in any helper changes the
+        cache key.
+        """
         last_size = None
         while (size := (len(self.parts), len(self._held), len(self.words))) != last_size:
             while self._waiting:
@@ -407,7 +419,11 @@ class Fingerprint:
             put(name, value, is_lenient=is_lenient or is_annotate(function))
 
     def _add_globals(self, function: FunctionType, label: str) -> list[str]:
-        """Add the global variables and the imports of a function; return their labels."""
+        """Hash the globals and imports of a function, as parts of the cache key.
+
+        `label` is the function's name in messages. Return the labels of the variables, such as
+        "the global variable 'scale'".
+        """
         code, names = function.__code__, function.__globals__
         module = sys.modules.get(names.get("__name__") or "")
         is_of_program = home_of(function) in MAIN_HOMES
@@ -506,7 +522,11 @@ class Fingerprint:
                 )
 
     def _use_module(self, name: str, module: ModuleType | None) -> None:
-        """Add a module whose attributes the code can read."""
+        """Add a module that the code refers to, by its source or version, to the cache key.
+
+        One of the user's modules is also remembered, so that those of its variables that the
+        code names are hashed later. `module` is None if only its name is known.
+        """
         self._add_module(name)
         is_made_here = module is not None and getattr(module, "__spec__", None) is None
         if _is_users(name) or (is_made_here and "." not in name):

@@ -26,7 +26,12 @@ class Directories(NamedTuple):
 
 
 class Answers:
-    """The files and environment variables of this process; see `Surroundings`."""
+    """Answers the cache's questions about this host's files and environment variables.
+
+    An example is whether an input file is still as a stored result has recorded it. This runs
+    in the client or on an engine. Relative names start at `cwd`, and the folder `memory` keeps
+    the digests of large files.
+    """
 
     def __init__(self, cwd: str, memory: Path | None = None) -> None:
         self._here = here = Surroundings(cwd, memory=memory)
@@ -35,7 +40,11 @@ class Answers:
         self._opened: set[Path] = set()
 
     def to(self, questions: Sequence[Question]) -> list[Any]:
-        """Return the answer to each question."""
+        """Answer the cache's questions about files, and return the answers in the same order.
+
+        Each question is the name of a method and its arguments, such as ``("exists",
+        "data.csv")``.
+        """
         return [getattr(self, method)(*args) for method, *args in questions]
 
     def place(self) -> tuple[str, str, str]:

@@ -44,5 +44,9 @@ def may_be_same(stored: Mapping[str, bytes], now: Mapping[str, bytes]) -> bool:
 
 
 def versions_in(surplus: Mapping[str, bytes], *starts: str) -> dict[str, bytes]:
-    """Return the entries of `surplus` whose labels begin with one of `starts`."""
+    """Select the digests of package versions that are needed to rebuild a cache key of 0.6.0.
+
+    `surplus` has the parts, by label, that such keys had and ours lack. Those whose labels
+    begin with one of `starts`, such as "the version of ", are returned.
+    """
     return {label: digest for label, digest in surplus.items() if label.startswith(starts)}

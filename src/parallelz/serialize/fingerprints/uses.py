@@ -69,6 +69,9 @@ class Surroundings:
 
     Create a new one when folders may have changed, because it remembers a listing.
 
+    The cache records these states with a result, and reuses the result only while they are the
+    same.
+
     Parameters
     ----------
     cwd
@@ -90,7 +93,10 @@ class Surroundings:
         return os.path.join(self.cwd, name) if paths.is_anchored(name) else self._prefix + name
 
     def is_ignored(self, name: str) -> bool:
-        """Return whether a file belongs to the system, to Python or to an installed package."""
+        """Return whether a file belongs to the system, to Python or to an installed package.
+
+        The cache does not track such a file as an input of a task.
+        """
         path = self.path(name) + os.sep
         plain = paths.with_slashes(path)
         if "/site-packages/" in plain or "/dist-packages/" in plain or "/__pycache__/" in plain:

@@ -71,7 +71,10 @@ class ModuleName(str):
 
 
 class ValueHasher:
-    """Computes the digests of several values that may share objects.
+    """Hashes values for cache keys, so that equal data gives equal digests in every run.
+
+    One hasher can read several values. Which mutable objects they share enters their digests,
+    too.
 
     Parameters
     ----------

@@ -85,7 +85,11 @@ def is_annotate(value: object) -> bool:
 
 
 class Annotate:
-    """Replaces ``__annotate__`` on the receiving side, where `functools.wraps` copies it."""
+    """A callable that returns the annotations which came with a pickled function.
+
+    Python 3.14 computes annotations on demand, with a function ``__annotate__`` that is not
+    sent. This takes its place on the receiving side, where `functools.wraps` can copy it.
+    """
 
     def __init__(self, annotations: Mapping[str, object] | None = None) -> None:
         self.annotations = annotations or {}

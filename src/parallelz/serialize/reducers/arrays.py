@@ -40,7 +40,11 @@ def array_type() -> type | None:
 
 
 def is_constant(value: Array) -> bool:
-    """Return whether this is an array that cannot be changed by accident any more."""
+    """Return whether this is an array that cannot be changed by accident any more.
+
+    It is read-only, owns its memory and holds no objects. So it need not be compared before the
+    pickle of a function that reads it is reused.
+    """
     is_array = type(value) is array_type()
     return is_array and not (
         value.flags.writeable or value.base is not None or value.dtype.hasobject

@@ -92,7 +92,11 @@ def is_handle(obj: object) -> bool:
 
 
 def is_reseeded(obj: object) -> bool:
-    """Return whether the receivers are forks, each with its own seed for this generator."""
+    """Return whether this is a random generator that each forked worker has seeded anew.
+
+    Such a generator is pickled by reference, so that each worker draws from its own. The answer
+    is False unless the present pickle is for forks.
+    """
     return (forks := heirs.get()) is not None and forks.heritage.is_reseeded(obj)
 
 
@@ -212,7 +216,11 @@ _Offer = tuple[int, int | Block]  # the id of an owner, and what it offers
 
 
 class _Server:
-    """Hands out the file descriptors of this process."""
+    """A thread that passes this process's file descriptors to other processes on its host.
+
+    A pickled pipe, queue or shared array holds only this server's address. Unpickling it
+    connects here, and fetches a duplicate of the descriptor.
+    """
 
     def __init__(self) -> None:
         self.key = secrets.token_bytes(16)
@@ -297,9 +305,10 @@ def pause_serving() -> None:
 
 
 def keep_serving() -> None:
-    """Disable `pause_serving` if file descriptors have been offered to other processes.
+    """Keep handing out file descriptors for good, if any were offered to other processes.
 
-    The tasks of a closed client may still ask for them.
+    The tasks of a closed client may still need them to unpickle a pipe or queue. So
+    `pause_serving` then no longer stops the thread that serves them.
     """
     if server := _servers.get(os.getpid()):
         server.is_kept |= server.has_offered

@@ -113,7 +113,10 @@ def made_by(function: Callable[..., object], *args: object) -> StandIn:
 
 
 def reducers(*, is_bare: bool) -> dict[type, Reducer]:
-    """Return the current table of reducers for pickle.
+    """Return pickle's dispatch table for the types that it would get wrong or copy needlessly.
+
+    The table maps each type, such as numpy's array, to the function that reduces its objects.
+    It is rebuilt after an import or a registration.
 
     Parameters
     ----------

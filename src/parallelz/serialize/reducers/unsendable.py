@@ -22,7 +22,11 @@ kinds: set[type] = set()
 
 
 def never_sent(kind: Kind) -> Kind:
-    """Decorate a class whose objects stay in their program."""
+    """Mark a class, such as `Client`, whose objects must never be sent to another process.
+
+    Inside an object that is pickled, they are replaced by a placeholder that raises an error
+    when it is used. Use this as a decorator.
+    """
     kinds.add(kind)
     return kind
 
