@@ -218,7 +218,11 @@ def interactive(f: F) -> F:
 
 
 class GuardedFunction:
-    """A `dependent` function on an engine.
+    """A callable on an engine that checks a condition before it runs the user's function.
+
+    A function with ``@depend`` or ``@require`` arrives in this form. The function is unpickled
+    only once the condition holds, so a missing module moves the task to another engine instead
+    of failing it.
 
     Parameters
     ----------

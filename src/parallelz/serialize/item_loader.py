@@ -54,7 +54,10 @@ def all_bytes(items: Items) -> list[bytes] | None:
 
 
 def are_plain(items: Sequence[bytes]) -> bool:
-    """Return whether all these pickles are marked as containing only built-in types."""
+    """Return whether all these pickles are marked as containing only built-in types.
+
+    Unpickling them then runs none of the user's code.
+    """
     return _all_begin_with(PLAIN_START, items)
 
 
@@ -85,7 +88,10 @@ def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
 
 
 def load_calls(items: Items, first: int, count: int = GROUP_COUNT) -> Iterator[Loaded]:
-    """Yield the calls from `first` on; None for each that the caller must unpickle itself.
+    """Unpickle the calls in a batch of a map's tasks one by one, from the index `first` on.
+
+    Each is yielded as its tuple of arguments, or as ``[kind, args, kwargs]`` if it is no plain
+    positional call. None means that the caller must unpickle that call itself.
 
     Unpickling an object runs the user's code, which may print, hang or crash. That must count
     for the right task, so only built-in types and the data of known libraries are unpickled

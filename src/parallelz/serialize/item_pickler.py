@@ -169,7 +169,10 @@ def _are_inline(items: list[bytes]) -> bool:
 
 
 class ItemPickler:
-    """Pickles one item after another. Classes are taken as they are at their first use.
+    """Pickles many calls or results of a map, each separately, but with little work for each.
+
+    The items are usually alike. So it finds out only once how to pickle each type, and puts
+    their classes into a common prefix (`head`). A class is taken as it is at its first use.
 
     Parameters
     ----------
@@ -314,9 +317,11 @@ class ItemPickler:
         return None
 
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
-        """Turn `stream`, the fresh pickle of `item`, into its final form; update `head`.
+        """Give the fresh pickle (`stream`) of a call or result the form in which it is sent.
 
-        Return None if it is too large for a slice.
+        Return bytes, or a list of pieces if it is large or has buffers. Return None if it is
+        too large to travel with other items. This also updates `head`, the prefix with the
+        classes that the items need.
         """
         rules, is_small = self._rules, self._is_for_small
         is_known = 0 < len(rules.code) == len(self._memo)
@@ -464,7 +469,7 @@ class _Rules:
 
 
 class _Pickler(pickle.Pickler):
-    """A pickler that can be given attributes."""
+    """A subclass of the C pickler, so that `reducer_override` can be set on an instance."""
 
 
 _CODE = object()

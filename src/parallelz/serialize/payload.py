@@ -119,7 +119,12 @@ unpickle: ContextVar[Callable[..., object]] = ContextVar("unpickle", default=pic
 
 
 class Payload(NamedTuple):
-    """A pickled object: data for a message, and buffers for frames."""
+    """A pickled object, split so that its large buffers can be sent without a copy.
+
+    `data` is the pickle with any small buffers, and travels inside a message. Each of
+    `buffers`, such as the memory of a large array, travels as a frame of its own. If the pickle
+    itself is large, it is the first buffer, and `data` is empty.
+    """
 
     data: bytes
     buffers: Sequence[Buffer]
@@ -409,6 +414,9 @@ def as_item(payload: Payload) -> list[Frame]:
     """Return pieces that, joined, hold a whole payload as one item of a slice.
 
     Its large buffers are not copied.
+
+    A *slice* is a group of a map's calls or results that travel in one message, each as one run
+    of bytes.
     """
     pickled, views = pickle_in(*payload, are_ours=True)
     return _block(pickled, views, _LARGE) if views else [pickled]
@@ -436,7 +444,11 @@ def _block(stream: Frame, views: Sequence[memoryview], large_bytes: int) -> list
 
 
 def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
-    """Return the payload for a pickle and its buffers."""
+    """Arrange a pickle (`stream`) and its out-of-band buffers as a `Payload` for sending.
+
+    Small buffers are copied into one block with the pickle. Large ones stay separate, and are
+    not copied.
+    """
     if not buffers and len(stream) < INLINE_BYTES_MAX:
         return Payload(stream, ())
     views = [buffer.raw() for buffer in buffers]
@@ -539,8 +551,9 @@ def _dump_class(kind: type) -> bytes | None:
 
 
 def reduce_class(kind: type, classes: Classes) -> tuple[object, ...] | None:
-    """Add a class of the program to `classes`, and return how pickle can refer to it.
+    """Return a reduce value that names a user's class by its digest, without its code.
 
+    The pickle of the class is added to `classes`, which the caller sends once for many objects.
     Return None if the class must be pickled in place.
     """
     pickled = classes.get(id(kind)) or _classes.find(kind)

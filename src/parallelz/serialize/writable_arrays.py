@@ -58,7 +58,12 @@ def with_writable_arrays(obj: object) -> object:
 
 
 def writable_arguments(args: tuple[object, ...]) -> tuple[Any, ...]:
-    """Return the positional arguments of a call, with read-only arrays made writable."""
+    """Return the positional arguments of a call, with read-only arrays made writable.
+
+    Arrays usually arrive read-only, so that tasks can share their memory. This is for tasks
+    that may change their arguments, as under `ProcessPoolExecutor`. An array is copied if
+    necessary.
+    """
     if len(args) == 1 and type(args[0]) is array_type():
         return (_writable_array(args[0]),)
     if SIMPLE_TYPES.issuperset(map(type, args)):
