@@ -94,7 +94,7 @@ class Listening(NamedTuple):
 
     @classmethod
     def of(cls, url: str) -> Listening:
-        """Parse the result of `url`."""
+        """Return the address and port in a URL such as ``tcp://10.0.0.1:5555``."""
         host, _, port = url.removeprefix("tcp://").rpartition(":")
         return cls(host.strip("[]"), int(port))
 

@@ -76,7 +76,10 @@ class _Segment:
         unlock(self.fd)
 
     def holds(self, nbytes: int) -> bool:
-        """Return whether it is large enough, and no other process has removed its file."""
+        """Return whether this file of shared memory still exists, and can take `nbytes`.
+
+        Another process may have removed it, and readers could then no longer open it.
+        """
         return nbytes <= self.nbytes and os.fstat(self.fd).st_nlink > 0
 
     def write(self, position: int, views: Iterable[memoryview]) -> list[int]:
@@ -137,12 +140,18 @@ class HeldSegment:
         return Lease(self.segment.path, self.generation).view(ref)
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return the bytes of buffers in the segment, for one reader who may change them."""
+        """Return the bytes of buffers in the segment, for one reader who may change them.
+
+        The views are copy-on-write, so the changes reach neither the file nor other processes.
+        """
         return Lease(self.segment.path, self.generation).own_views(refs)
 
 
 class Arena:
-    """The shared memory of this process. Several threads may use it.
+    """The shared memory into which this process writes large buffers for others on its host.
+
+    They read the buffers in place, so that these need not pass through sockets. The memory
+    consists of files, which are reused when nobody reads them. Several threads may use this.
 
     Parameters
     ----------
@@ -404,7 +413,10 @@ class Arena:
         segment.remove()
 
     def close(self) -> None:
-        """Remove all segments that nobody reads; the controller removes the others later."""
+        """Stop sharing memory, and remove this process's files that nobody is reading.
+
+        The controller removes the others later.
+        """
         if self.leases is not None:
             self.leases.close()
         with self._lock:

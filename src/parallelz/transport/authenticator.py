@@ -15,10 +15,14 @@ from zmq.auth.base import Authenticator
 
 
 class BackgroundAuthenticator(Authenticator):
-    """Answers the requests of its context's sockets between `start` and `stop`."""
+    """Checks the keys of peers that connect through ZeroMQ, in a thread of its own.
+
+    It serves all sockets of its context between `start` and `stop`. pyzmq's own class for this
+    would need tornado on Windows.
+    """
 
     def start(self) -> None:
-        """Begin to answer."""
+        """Start the thread that decides whether the key of a connecting peer is allowed."""
         super().start()
         self._stopping, stopped = self.context.socket(zmq.PAIR), self.context.socket(zmq.PAIR)
         self._stopping.bind(address := f"inproc://authenticator-{uuid.uuid4().hex}")
@@ -37,7 +41,7 @@ class BackgroundAuthenticator(Authenticator):
                 )
 
     def stop(self) -> None:
-        """End the thread, and close its sockets."""
+        """End the thread that checks the keys of peers, and close its sockets."""
         if self._thread.is_alive():
             self._stopping.send(b"")
             self._thread.join()

@@ -19,7 +19,10 @@ _NAME = "controller-pids.json"
 
 
 def note_pids(runtime_dir: Path) -> None:
-    """Record this process as the controller, and its parent."""
+    """Write the pids of this controller and its parent into the cluster's private directory.
+
+    Only the parent restarts a controller. So a client that finds both dead can stop waiting.
+    """
     with contextlib.suppress(OSError):  # the disk is full: it can run all the same
         (runtime_dir / _NAME).unlink(missing_ok=True)  # so an outdated note never stays
         pids = {pid: process_started(pid) for pid in (os.getpid(), os.getppid())}
@@ -27,7 +30,11 @@ def note_pids(runtime_dir: Path) -> None:
 
 
 def have_ended(runtime_dir: Path) -> bool:
-    """Return whether the controller and its parent are both known to have ended."""
+    """Return whether the controller and its parent are both known to have ended.
+
+    If so, nobody will restart the controller, and a client need not wait for it. The pids are
+    read from the cluster's `runtime_dir`; without that note, the answer is False.
+    """
     try:
         pids = msgspec.json.decode((runtime_dir / _NAME).read_bytes(), type=dict[int, str])
     except (OSError, msgspec.DecodeError):

@@ -36,7 +36,10 @@ _decode_piece = msgspec.msgpack.Decoder(Piece).decode
 
 
 class Listener:
-    """The socket on which a depot answers other depots.
+    """The socket on which a host serves its large results and arguments to other hosts.
+
+    It belongs to the *depot*, the process that holds this data on each host. Only peers with
+    the key pair of the cluster's engines can connect.
 
     Attributes
     ----------
@@ -86,7 +89,10 @@ class Listener:
 
 
 class Source:
-    """A connection to another depot.
+    """An encrypted connection through which this host fetches large values from another one.
+
+    `url` is the address of the other host's *depot*, the process that holds its large data, and
+    `info` has the keys.
 
     Attributes
     ----------

@@ -12,7 +12,10 @@ from parallelz.transport.unix import is_ours, unix_socket_path
 
 
 class Endpoint(NamedTuple):
-    """Possible addresses of the controller, and the keys for it (None: not needed)."""
+    """The addresses at which a peer can reach the controller, and the keys to connect with.
+
+    The keys are None if the connection needs no encryption, as on a local socket file.
+    """
 
     urls: Sequence[str]
     heartbeat: Heartbeat = Heartbeat()

@@ -52,7 +52,11 @@ def read_monitor(monitor: zmq.Socket[bytes]) -> Iterator[tuple[int, int, str]]:
 
 
 def link_socket(kind: int, heartbeat: Heartbeat) -> zmq.Socket[bytes]:
-    """Return a socket for either end of links."""
+    """Return a ZeroMQ socket of this `kind` for connecting the controller and its peers.
+
+    It sends heartbeats, so that a dead connection is noticed. It limits the size of a frame,
+    but not its queues, because senders limit their unacknowledged data themselves.
+    """
     socket = new_socket(kind)
     socket.linger = 0
     socket.sndhwm = socket.rcvhwm = 0  # credit and `LinkEnd.has_room` bound the queues
@@ -123,7 +127,11 @@ def receive_frames(
 
 
 def as_messages(frame: WireFrame) -> Iterator[Frame | zmq.Frame]:
-    """Yield a large frame in pieces; pieces that came from libzmq as its own messages."""
+    """Cut a large frame into pieces for ZeroMQ to send, without copying its bytes.
+
+    Heartbeats can then pass between the pieces. The last piece is shorter than the others, or
+    empty, which marks the end. Pieces that were received from ZeroMQ are passed on as they are.
+    """
     if isinstance(frame, Pieces):
         for piece in frame.pieces:
             owner = piece.obj if isinstance(piece, memoryview) else None

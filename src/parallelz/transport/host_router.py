@@ -129,7 +129,10 @@ class HostRouter:
         return self._is_zmq_used and self._zmq.has_arrivals()
 
     def is_streaming(self) -> bool:
-        """Whether a message is partly read or sent, and needs further turns."""
+        """Whether a large message on a Unix socket is only partly received or sent.
+
+        The controller must not pause then, because that would slow the transfer down.
+        """
         return self._unix.is_streaming()
 
     def broken_fds(self) -> list[int]:
@@ -140,7 +143,10 @@ class HostRouter:
         return broken + self._zmq.broken_fds() if self._is_zmq_used else broken
 
     def admit(self, line: Line) -> None:
-        """Record that the peer on this connection has authenticated."""
+        """Record that the peer on this connection has authenticated.
+
+        The limits for unauthenticated connections, on their number and memory, then end for it.
+        """
         if line.fd < 0:
             self._unix.admit(line.fd)
         else:

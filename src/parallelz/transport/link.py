@@ -39,9 +39,13 @@ UNSENT_ACKS_MAX = 32
 
 
 class LinkEnd(ABC, Generic[M]):
-    """Says hello, numbers envelopes, keeps them until acknowledged, and sends them again.
+    """A peer's end of a reliable channel to the controller, which survives reconnections.
 
     Owned by one thread at a time.
+
+    It introduces the peer with a hello, and sends messages in numbered envelopes. It keeps
+    these until they are acknowledged, and sends them again after a break. A subclass does the
+    I/O.
 
     Parameters
     ----------
@@ -221,7 +225,11 @@ class LinkEnd(ABC, Generic[M]):
             self._send(frames)
 
     def _ack_if_many(self) -> None:
-        """Acknowledge at once if many envelopes are unacknowledged."""
+        """Acknowledge at once if many envelopes are unacknowledged.
+
+        Otherwise an acknowledgement waits for the next message or a timer, and the controller
+        has to keep these envelopes meanwhile.
+        """
         receiver = self.receiver
         if receiver.settled - receiver.acked >= UNSENT_ACKS_MAX:  # without a property's call
             self.send_ack()

@@ -120,7 +120,10 @@ def _key_pair() -> tuple[bytes, bytes]:
 
 
 def _drawn(cluster_id: str, runtime_dir: Path, network: NetworkOptions) -> ClusterSecrets:
-    """Return new tokens, keys and addresses, which say nothing about their host yet."""
+    """Generate new random tokens and keys for a cluster, and choose its addresses to listen on.
+
+    The fields that describe the controller's host stay empty; `new_secrets` fills them in.
+    """
     has_keys = bool(network.ip) or not HAS_UNIX_SOCKETS
     if HAS_UNIX_SOCKETS:
         bind_urls = [f"ipc://{runtime_dir / 'controller.sock'}"]
@@ -200,7 +203,11 @@ def write_private(path: Path, content: bytes, *, may_replace: bool = True) -> No
 
 
 def _link(file: Path, name: Path) -> bool:
-    """Give a file a second, unused name; return False if the file system has no hard links."""
+    """Hard-link `file` as `name`; return False if the file system has no hard links.
+
+    Unlike a rename, this raises FileExistsError if the name is taken, so it never replaces a
+    file that another process has just written.
+    """
     try:
         os.link(file, name)
     except FileExistsError:

@@ -116,7 +116,10 @@ class Lease(MappedFile):
 
 
 class Leases:
-    """The segments that this process reads in the shared memory of a cluster.
+    """Opens the large buffers that other processes on this host have put into shared memory.
+
+    Each open file is locked (a *lease*), so that its owner does not reuse it while a buffer in
+    it is needed. Buffers in the same file share one lease.
 
     Parameters
     ----------
@@ -217,7 +220,10 @@ class Sweeper:
         self._dead = dead
 
     def close(self) -> None:
-        """Remove everything. Processes that read a segment can keep reading it."""
+        """Remove the cluster's whole directory in shared memory, because the cluster ends.
+
+        Processes that have a file in it open can keep reading it.
+        """
         if self._fd >= 0:
             shutil.rmtree(self._directory, ignore_errors=True)
             os.close(self._fd)

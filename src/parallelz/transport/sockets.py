@@ -51,7 +51,10 @@ def new_socket(kind: int) -> zmq.Socket[bytes]:
 
 
 def term_unused_context() -> None:
-    """End the threads of libzmq if this process has no open socket."""
+    """End the threads of libzmq if this process has no open socket.
+
+    The next socket starts them again.
+    """
     with _context_locks.setdefault(pid := os.getpid(), threading.RLock()):
         sockets = getattr(_contexts.get(pid), "_sockets", None)  # pyzmq has no public list
         if sockets is not None and not sockets:
@@ -85,9 +88,10 @@ def belong_to(session_id: SessionId) -> None:
 
 
 def process_secret() -> str:
-    """Return a secret that only this process and its controller know.
+    """Return a random secret with which this process proves its identity when it reconnects.
 
-    A forked child has its own.
+    The controller learns it at the first connection, so no other process can take over the
+    session. A forked child has its own.
     """
     return _secrets.setdefault(os.getpid(), secrets.token_hex(16))
 

@@ -39,7 +39,10 @@ class Strangers:
         return bool(self._heard_bytes)
 
     def add(self, fd: int) -> None:
-        """Add a new connection."""
+        """Start to watch a new connection, whose peer has not authenticated yet.
+
+        It counts towards the limits, and may be closed, until `remove` is called for `fd`.
+        """
         self._heard_bytes[fd] = 0
 
     def remove(self, fd: int) -> None:

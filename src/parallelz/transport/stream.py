@@ -166,7 +166,7 @@ def _memory_for(nbytes: int) -> memoryview:
 
 
 class Stream:
-    """One end of a connection.
+    """One end of a Unix socket, which sends and receives whole messages without blocking.
 
     If an exception interrupts a call, such as one that a signal handler raises, part of a
     message may be lost. Then close the stream: links send again what did not arrive.
@@ -312,7 +312,10 @@ class Stream:
         return True
 
     def send_until(self, until_s: float) -> bool:
-        """Wait for room until a time; return whether nothing is left. May raise OSError."""
+        """Keep sending the queued bytes until the monotonic time `until_s` at the latest.
+
+        Return whether all were sent. Raise OSError if the connection has ended.
+        """
         room = new_poller()
         room.register(self.fd, WRITABLE)
         while self.unsent:

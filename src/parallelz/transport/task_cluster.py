@@ -41,7 +41,11 @@ def _identity_of(info: ConnectionInfo) -> str:
 
 
 def note_cluster(info: ConnectionInfo, engine_file: Path | None) -> None:
-    """Record that this process and its children run the tasks of this cluster."""
+    """Record that this process and its children run the tasks of this cluster.
+
+    The note goes into an environment variable, so that ``Client()`` in a task finds this
+    cluster. `engine_file` is the engine's connection file, beside which the client's may lie.
+    """
     path = "" if engine_file is None else os.path.abspath(engine_file)
     note = _Note(info.cluster_id, _identity_of(info), path)
     os.environ[VARIABLE] = msgspec.json.encode(note).decode()

@@ -70,20 +70,23 @@ _HOST = re.compile(r"(?!-)[^\s\x00-\x1f'\"`$\\;&<>|(){}]+")
 
 
 class Passage(Protocol):
-    """A way through SSH to a controller, which a client owns."""
+    """The interface of a client's SSH tunnel or relay to a controller on another host.
+
+    `info` is the connection info with which the client connects through it.
+    """
 
     info: ConnectionInfo
     site_host: str  # the `host` of the client; "" with `sshserver`
 
     def close(self) -> None:
-        """Close the way to the controller."""
+        """Close the SSH tunnel or relay, when the client no longer needs the controller."""
 
     def disown(self) -> None:
         """In a forked child, give up the inherited tunnel without closing it for the parent."""
 
 
 class SSHServer(NamedTuple):
-    """Where to log in.
+    """An SSH server to log in to, with the port, private key and further arguments for ssh.
 
     Attributes
     ----------
@@ -145,7 +148,11 @@ class SSHServer(NamedTuple):
         return dict(line.partition(" ")[::2] for line in lines)
 
     def has_master(self) -> bool:
-        """Return whether the user has a master connection to this server."""
+        """Return whether the user has a master connection to this server.
+
+        That is an open login that others can share (``ControlMaster``), so that they need no
+        password or second factor.
+        """
         return _answer_of(self.command("-O", "check")).startswith("Master running")
 
 
@@ -223,7 +230,10 @@ def through_url(info: ConnectionInfo, url: str) -> ConnectionInfo:
 
 
 class KeptCommand:
-    """Runs a command that ends with its standard input; `keep_alive` starts it again.
+    """Runs a helper process, such as the ssh of a tunnel, and can restart it when it ends.
+
+    The command must exit when its standard input closes, so that it never outlives this
+    process. Restarts begin with `keep_alive`.
 
     Parameters
     ----------
@@ -307,7 +317,10 @@ class KeptCommand:
 
 
 class Tunnel:
-    """A tunnel to a controller.
+    """An SSH tunnel through which local peers reach a controller on another host.
+
+    It runs the system's ``ssh`` to forward a private socket file, or on Windows a loopback
+    port, and restarts it whenever it ends.
 
     Parameters
     ----------
@@ -354,7 +367,7 @@ class Tunnel:
         self._ssh.disown()
 
     def close(self) -> None:
-        """Close the tunnel."""
+        """End the tunnel's ssh process for good, and remove its temporary directory."""
         if self._ssh.close():
             shutil.rmtree(self.directory, ignore_errors=True)
 

@@ -200,7 +200,10 @@ class UnixClient:
             raise
 
     def _leave_rest(self, stream: Stream) -> None:
-        """Hand the unsent bytes to a thread."""
+        """Start a thread that sends what the socket has not accepted yet.
+
+        The caller can then go on, for example with its next task, while the controller is slow.
+        """
         self._rest_thread = threading.Thread(
             target=self._send_rest, args=(stream,), name="parallelz-rest", daemon=True
         )

@@ -106,7 +106,7 @@ class PartialFile:
             view, offset = view[count:], offset + count
 
     def complete(self) -> None:
-        """Let readers find the file, and close it."""
+        """Give the fully written file its final name, so that readers find it, and close it."""
         os.rename(self.temporary, self._path)
         unlock(self.fd)  # a forked process may have the descriptor, too
         os.close(self.fd)

@@ -35,7 +35,11 @@ class Mappings:
         self._kept: dict[tuple[str, int], _Kept] = {}  # by key and inode
 
     def views(self, file: ValueFile, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return private, writable views of a value."""
+        """Return writable, copy-on-write views of the buffers `refs` in a large value's file.
+
+        Mapping a large file is slow. So an earlier mapping is used again if nothing refers to
+        it any more, and no task has written to it.
+        """
         kept = self._kept.pop(file.identity, None)  # so that no other thread gets it meanwhile
         if kept is None:  # most values are read once, and their memory should be free at once
             views, kept = MappedFile.own_views(file, refs), _Kept()
@@ -55,7 +59,11 @@ class Mappings:
             self._kept.pop(identity, None)
 
     def expire(self) -> None:
-        """Forget the values that were not read since the last call."""
+        """Drop the kept memory mappings of values that were not read since the last call.
+
+        Calling this regularly keeps an engine from holding on to memory that it no longer
+        needs.
+        """
         for identity, kept in self._kept.copy().items():
             if not kept.is_recent:
                 self._kept.pop(identity, None)
@@ -63,7 +71,11 @@ class Mappings:
 
 
 class ValueFile(MappedFile):
-    """The file of a value, opened for the tasks of one envelope."""
+    """The open file of a large input on this host, from which an engine's tasks read it.
+
+    `key` names the value. `mappings` lets successive tasks reuse one memory mapping of the
+    file.
+    """
 
     def __init__(self, fd: int, key: str, mappings: Mappings) -> None:
         super().__init__(fd)

@@ -50,7 +50,10 @@ FAILURES_APART_S = 10.0
 
 
 class Attempts:
-    """The attempts to reach a controller. Does no I/O.
+    """Decides which of a controller's addresses to try next, and when to give up; no I/O.
+
+    A controller may list addresses that this host cannot reach. The first at which it answers
+    is kept. Repeated failures to exchange keys mean that the connection file is outdated.
 
     Parameters
     ----------
@@ -135,7 +138,9 @@ class Attempts:
 
 
 class ZmqClient:
-    """A DEALER socket and its monitor. libzmq reconnects automatically.
+    """A peer's ZeroMQ connection to the controller, for other hosts and tunnels.
+
+    It tries the controller's addresses in turn until one answers, and reconnects after a break.
 
     Parameters
     ----------
@@ -172,7 +177,10 @@ class ZmqClient:
         dealer.connect(self._attempts.url)
 
     def note_poll(self, seen: Collection[object]) -> None:
-        """Record which pollables were ready a moment ago."""
+        """Note which of this connection's sockets a poll has just found ready, given as `seen`.
+
+        The next `receive` then need not ask the sockets again, which saves time.
+        """
         self._has_arrived = self.socket in seen
         self._is_quiet = self._monitor not in seen
 
@@ -230,7 +238,10 @@ class ZmqClient:
         return self._attempts.over_s
 
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
-        """Try the next address if it is time."""
+        """Switch to the controller's next address if the current one has not answered in time.
+
+        `owner` is the link that uses this connection; it then says hello again.
+        """
         if now_s >= self.due_s:
             self._try_next(owner)
 

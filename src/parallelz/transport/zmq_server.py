@@ -38,7 +38,11 @@ BACKLOG_LENGTH = 1024
 
 
 class Arrival(msgspec.Struct, gc=False):
-    """One multipart message."""
+    """One message that the controller has received, before it is decoded.
+
+    `routing_id` names the connection, and is the address for a reply. `first` is the encoded
+    envelope, and `buffers` are the large data that came with it.
+    """
 
     routing_id: bytes  # of the line; a peer that reconnects has another
     first: Frame
@@ -47,14 +51,21 @@ class Arrival(msgspec.Struct, gc=False):
 
 
 class Line(NamedTuple):
-    """What libzmq knows about the origin of a message."""
+    """The connection on which a message has arrived: its descriptor, and the role of its key.
+
+    With these, the controller matches reports of broken connections to peers, and checks that a
+    peer uses the key of its own role.
+    """
 
     fd: int
     role: str  # whose key was used; "" on the host's own socket file, which needs none
 
 
 class Router:
-    """A bound ROUTER with its monitor and, for TCP, its list of keys.
+    """The controller's ZeroMQ socket, which receives from all peers and sends to each.
+
+    It reports broken connections. Over TCP, it admits only peers with one of the cluster's
+    keys.
 
     Parameters
     ----------
@@ -173,7 +184,10 @@ class Router:
         return broken
 
     def admit(self, line: Line) -> None:
-        """Record that the peer on this connection has authenticated."""
+        """Record that the peer on this connection has authenticated.
+
+        The limits for unauthenticated connections, on their number and memory, then end for it.
+        """
         self._strangers.remove(line.fd)
 
     def watch(self, waker: Waker) -> None:

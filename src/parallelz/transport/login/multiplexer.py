@@ -36,7 +36,11 @@ def write_all(pipe: IO[bytes], data: bytes) -> None:
 
 
 class Stream:
-    """Messages in both directions, until either end closes it or the pipes break."""
+    """One two-way channel of messages, among several that share the pipes of an SSH login.
+
+    It lasts until either end closes it, or the pipes break. `number` identifies it at both
+    ends.
+    """
 
     def __init__(self, owner: Multiplexer, number: int) -> None:
         self.number = number
@@ -86,7 +90,10 @@ class Stream:
 
 
 class Multiplexer:
-    """One end of two unbuffered pipes. It closes them.
+    """Carries many independent streams of messages over the two pipes of one SSH login.
+
+    Each end of the login has one. `incoming` and `outgoing` must be unbuffered, and this object
+    closes them.
 
     Parameters
     ----------

@@ -203,7 +203,10 @@ class Visit:
         return stream
 
     def close(self) -> None:
-        """End this visit. Calling this again does nothing."""
+        """Stop using the shared SSH login, and log out if nobody else uses it.
+
+        Calling this again does nothing.
+        """
         if self in self._login.visits:
             self._login.visits.discard(self)
             if not self._login.visits:
