@@ -19,7 +19,11 @@ CANCELLED = "it was cancelled while it ran"
 
 
 class EngineQueue(msgspec.Struct, frozen=True):
-    """The part of `QueueStatus` for one engine: counts, or ids if verbose."""
+    """The tasks of one engine in a report on the queues: counts, or ids if that is verbose.
+
+    `queue` has the unfinished tasks that were addressed to this engine, and `tasks` those that
+    load balancing has placed there. `completed` is how many it has finished.
+    """
 
     queue: list[TaskId] | int
     completed: int
@@ -35,7 +39,10 @@ class QueueStatus(msgspec.Struct, frozen=True):
 
 
 class StoryLine(msgspec.Struct, frozen=True):
-    """One event in the life of a task."""
+    """One change of a task's state, for showing users what has happened to the task.
+
+    `ago_s` seconds ago, it went from the state `start` to `finish` because of `cause`.
+    """
 
     ago_s: float
     start: str  # states before and after, such as "ready"
@@ -95,7 +102,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class FailedTask(msgspec.Struct, frozen=True):
-    """A task that failed."""
+    """A recent failure, as the cluster's overview lists it: when, which task, where and why."""
 
     ago_s: float
     task: str
@@ -172,7 +179,10 @@ class Overview(msgspec.Struct, frozen=True):
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):
-    """A line of a program on a stack."""
+    """One call on the stack of an engine's thread: its file, line number and function.
+
+    Users see these when they ask what an engine is doing.
+    """
 
     file: str
     line: int

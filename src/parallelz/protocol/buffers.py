@@ -150,7 +150,10 @@ class MappedFile:
         return self.shared(ref)
 
     def shared(self, ref: SharedRef) -> SharedBuffer:
-        """Return a buffer that keeps this file open."""
+        """Return a buffer for the bytes at `ref` in this file, without reading or copying them.
+
+        The file stays open as long as the buffer exists.
+        """
         self._known_end = ref.offset + ref.nbytes
         return SharedBuffer(ref, self)
 
@@ -168,11 +171,14 @@ class Gone:
         self._reason = reason
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Raise SerializationError."""
+        """Raise SerializationError with the reason why this shared memory cannot be read."""
         return [self.view(ref) for ref in refs]
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Raise SerializationError."""
+        """Raise SerializationError with the reason why this shared memory cannot be read.
+
+        The error thus reaches whoever needs the data, and not the code that only forwards it.
+        """
         raise SerializationError(
             f"{ref.nbytes} bytes in shared memory cannot be read: {self._reason}. To send all"
             " data over sockets instead, set PARALLELZ_SHARED_MEMORY_BYTES_MAX=0 in the"

@@ -74,7 +74,12 @@ def pack(
     messages: Sequence[Message],
     shared: Sequence[tuple[int, SharedRef]] = (),
 ) -> bytes:
-    """Return the first frame of an envelope."""
+    """Encode messages as an *envelope*, the first frame of a transmission between processes.
+
+    `number` is its sequence number, or 0 if it is never sent again. `acknowledged` is the last
+    envelope of the other side that it need not keep. `shared` has the buffers that are in
+    shared memory, each with its position among all buffers.
+    """
     whole = (
         (number, acknowledged, messages, shared) if shared else (number, acknowledged, messages)
     )
@@ -141,7 +146,11 @@ def check_counts(messages: Sequence[Message], count: int) -> None:
 
 
 def piece_count_of(buffers: Sequence[Buffer]) -> int:
-    """Return the number of pieces in all buffers that consist of pieces."""
+    """Return how many network pieces the large ones among these buffers consist of.
+
+    The controller uses this as a measure of work, so that one large transfer does not take up a
+    whole turn of its loop.
+    """
     return sum(len(each.pieces) for each in buffers if isinstance(each, Pieces))
 
 
@@ -251,7 +260,10 @@ class Sender:
         self.kept_bytes += nbytes
 
     def acknowledge(self, number: int) -> None:
-        """Forget the envelopes up to `number`."""
+        """Drop the kept envelopes up to `number`, because the other side has acknowledged them.
+
+        They will never have to be sent again.
+        """
         kept = self._kept
         while kept and kept[0][0] <= number:
             _, count, nbytes, _, _ = kept.popleft()
@@ -260,7 +272,10 @@ class Sender:
                 self.acknowledged_count = count
 
     def forget(self) -> None:
-        """Forget all envelopes, acknowledged or not."""
+        """Drop all envelopes that were kept for resending, even the unacknowledged ones.
+
+        This is for messages that a new controller must not get again.
+        """
         self.acknowledge(self.number)
 
     def resend(self, received: int) -> list[list[WireFrame]]:

@@ -84,7 +84,10 @@ def key_of(task_id: str, secret: str) -> str:
 
 
 def task_of(key: str) -> TaskId:
-    """Return the task whose result has this key."""
+    """Return the id of the task whose large result a host holds under this key.
+
+    A key is the task's id, a dot and a random secret.
+    """
     return TaskId(key.rpartition(".")[0])
 
 
@@ -122,7 +125,11 @@ def check_present(buffers: Iterable[Buffer]) -> None:
 
 
 class ValueBytes:
-    """The bytes of a value in this process: its buffers, or one block with all of them."""
+    """Reads any range of a large value that this process has in memory, to send it in pieces.
+
+    A *value* is all buffers of one argument or result, seen as a single block in which each
+    begins at an aligned offset. `buffers` are these buffers, or one block with all of them.
+    """
 
     def __init__(self, buffers: Sequence[Buffer]) -> None:
         self.buffers = buffers
@@ -144,5 +151,5 @@ class ValueBytes:
         return b"".join(parts)
 
     def buffer(self, marker: Marker) -> memoryview:
-        """Return the buffer for which a marker stands."""
+        """Return the bytes of one buffer of this value; `marker` has its offset and size."""
         return self.part(marker.offset, marker.nbytes)

@@ -176,7 +176,10 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
 
 
 class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=True):
-    """Pickles that lie one after another. An item that is taken out is a copy.
+    """The pickled calls or results of many tasks of a map, joined into one buffer.
+
+    It behaves like a list of the pickles, but is cheaper to send and to cut into parts. An item
+    that is taken out is a copy.
 
     Attributes
     ----------
@@ -245,7 +248,10 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
 
 
 class Times(msgspec.Struct, frozen=True, gc=False):
-    """A column of Unix times."""
+    """The Unix times at which many tasks ended, packed as 8-byte floats to save work.
+
+    It behaves like a read-only list of floats.
+    """
 
     column: bytes
 
@@ -351,7 +357,11 @@ def with_frames(items: Items, frames: Sequence[Buffer]) -> Items:
 
 
 def copied_out(items: Items) -> Items:
-    """Return equal items that hold no shared memory."""
+    """Return a copy of a map's pickled items that does not refer to shared memory.
+
+    Keeping the original would keep that memory from being reused. Items that are ordinary bytes
+    already are returned as they are.
+    """
     if not isinstance(items, Pickles) or type(items.data) is bytes:
         return items
     if items.are_small and size_of(items.data) == items.nbytes:

@@ -136,7 +136,11 @@ def queued_at(engine: EngineLoad) -> int:
 
 
 class Cause(NamedTuple):
-    """What the failures of one group have in common."""
+    """The key by which failed tasks are grouped, so that users see each kind of failure once.
+
+    It is the function's name, the class of the exception, and the message without the parts
+    that vary between tasks.
+    """
 
     function: str
     error: str  # the class of the exception

@@ -106,7 +106,7 @@ class ReadPiece(Message, frozen=True):
 
     @property
     def parts(self) -> tuple[str, int, int, str]:
-        """All fields."""
+        """The key, offset, order number and reader of this request, as a tuple."""
         return self.key, self.offset, self.number, self.reader
 
 
@@ -145,13 +145,16 @@ class ResultReplaced(Message, frozen=True):
 
 
 class CheckResults(Message, frozen=True):
-    """Controller to client: do you still need these? Answered by `ReleaseResults`."""
+    """Controller to client: do you still need these large results that hosts hold for you?
+
+    The client names those that it does not need in `ReleaseResults`, so that they can be freed.
+    """
 
     keys: list[str]
 
 
 class ReleaseResults(Message, frozen=True):
-    """Client to controller: the program has dropped these results."""
+    """Client to controller: I no longer need these large results, so hosts may delete them."""
 
     keys: list[str]
 
