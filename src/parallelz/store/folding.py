@@ -86,7 +86,7 @@ class Folding:
 
     @property
     def is_full(self) -> bool:
-        """Whether the journal has reached its limit."""
+        """Whether the history's journal is so large that it must be turned into rows now."""
         return self._record_count > JOURNAL_COUNT_MAX or self._bytes > JOURNAL_BYTES_MAX
 
     @property

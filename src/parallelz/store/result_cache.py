@@ -265,7 +265,7 @@ class Shelf:
     def is_of_earlier_release(self) -> bool:
         """Whether a release before 0.7.0 has created this folder of cached results.
 
-        Such a release has computed the keys of results differently.
+        The keys of some results differ there, which can explain why they are not found.
         """
         try:
             with open_own(self.path / _ABOUT) as file:
@@ -276,7 +276,11 @@ class Shelf:
     # -- reading ---------------------------------------------------------------------------
 
     def refresh(self) -> None:
-        """Read the index of what was added since the last call, by any process."""
+        """Update the index of cached results with those that any process has added since.
+
+        Lookups find only what was there at the last call. If the cache was cleared, the index
+        is built anew.
+        """
         with self._lock:
             statuses = _statuses_in(self.path) if _is_ours(self.path) else {}
             sizes = {name: status.st_size for name, status in statuses.items()}

@@ -73,7 +73,7 @@ class Home(NamedTuple):
 
     @classmethod
     def at(cls, path: Path) -> Home:
-        """Describe a folder of this host."""
+        """Return a folder's path and inode, by which a host can tell whether it sees it."""
         try:
             return cls(os.fsencode(path), str(path.stat().st_ino))
         except OSError:

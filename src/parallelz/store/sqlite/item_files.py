@@ -44,7 +44,7 @@ class Extent(msgspec.Struct, frozen=True, array_like=True):
     sizes: list[int]
 
     def items(self) -> list[FiledItem]:
-        """Return where each frame is."""
+        """Return the file, offset and size of each buffer of this journal entry."""
         spans = zip(accumulate(self.sizes, initial=self.start), self.sizes, strict=False)
         return [FiledItem(self.file, *span) for span in spans]
 
