@@ -84,7 +84,10 @@ class Listener:
                 yield arrival.routing_id, question
 
     def send(self, routing_id: bytes, piece: Piece) -> None:
-        """Send an answer, unless its reader is gone."""
+        """Send a requested piece of a large value to the host at `routing_id`.
+
+        Nothing happens if that host has disconnected.
+        """
         self.router.send(routing_id, [encode(piece)])
 
 

@@ -135,7 +135,7 @@ class Leases:
         )
 
     def close(self) -> None:
-        """Close all files that no buffer needs."""
+        """Release the spare file descriptor; other files close when their buffers are gone."""
         self._spare.release()
 
     def take(self, ref: SharedRef) -> Buffer:

@@ -350,7 +350,7 @@ class ValueFiles:
         return sizes
 
     def destroy(self) -> None:
-        """Delete everything."""
+        """Delete all large values of the cluster on this host, in memory and on disk."""
         _destroy(self.directory)
         if is_usable(self._disk):  # the link to it may have been removed
             _destroy(self._disk)

@@ -98,7 +98,7 @@ class LoginProcess:
         self._said.clear()
 
     def close(self) -> None:
-        """Log out, after what was sent."""
+        """End ssh after the queued messages are sent; kill it if it does not exit."""
         self.multiplexer.close()
         if not self._has_answered.is_set():
             self._process.terminate()  # at a prompt, ssh then restores the terminal

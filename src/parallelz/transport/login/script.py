@@ -99,7 +99,7 @@ class Site(NamedTuple):
 
     @property
     def cluster(self) -> tuple[str, str, str]:
-        """The arguments that select the cluster there."""
+        """The profile, profile directory and cluster id that select the remote cluster."""
         return self.profile, self.profile_dir, self.cluster_id
 
     def script(self) -> bytes:
