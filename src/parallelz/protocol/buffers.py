@@ -74,7 +74,7 @@ class SharedBuffer(msgspec.Struct, eq=False):
         return self.ref.nbytes
 
     def view(self) -> memoryview:
-        """Return the bytes, read-only. Raises the same errors as `MemoryHolder.view`."""
+        """Return a read-only view of the bytes; raise SerializationError if they are gone."""
         return self.holder.view(self.ref)
 
 
