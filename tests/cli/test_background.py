@@ -123,6 +123,8 @@ def test_a_stop_before_the_watcher_has_seen_the_death_waits_for_its_end(shell: S
     watcher = psutil.Process(watcher_pid(shell))
     with locked(shell.profile_dir):  # a watcher stopped while it holds the lock would keep it
         watcher.suspend()
+        while watcher.status() != psutil.STATUS_STOPPED:
+            time.sleep(0.01)  # the signal takes effect later, perhaps after the lock is free
     kill_controller(shell)
     with shell.popen("ipclusterz stop") as stopping:
         while files(shell):

@@ -7,10 +7,10 @@ closures and objects are read one by one. That is too slow for each map of a loo
 from __future__ import annotations
 
 import gc
-from _thread import _local as local
 from collections.abc import Collection
 from itertools import chain
 from operator import is_
+from threading import local
 
 from parallelz.system.imports import places
 from parallelz.system.imports.snapshots import Change, Node, Readings, Snapshot
