@@ -518,5 +518,9 @@ class Engine:
             self._batch_runner.is_prepared = False
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
-        """Make the engine exit with this code, and give the controller the reason."""
+        """Ask the engine's main thread and I/O thread to end, and return without waiting.
+
+        The process then exits with `exit_code`, and tells the controller the `reason`. If this
+        is called several times, the first reason counts.
+        """
         self._shared.stop(reason, exit_code)

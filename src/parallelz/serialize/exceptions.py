@@ -67,7 +67,9 @@ def describe(
         Prefixes of file names. The outermost frames of the traceback are omitted while they are
         in such files or in parallelz itself.
     earlier_values
-        For `take_earlier_values`.
+        If an item of a chunk has raised the error, the results of the items before it. They
+        travel in the payload, so that they are not lost. The receiver gets them from the
+        rebuilt error with `take_earlier_values`.
 
     Returns
     -------

@@ -34,10 +34,14 @@ class Extent(NamedTuple):
 class Deduplicator:
     """Stores repeated parts of pickles only once, and describes each pickle as byte ranges.
 
+    The caller saves `blobs`, and the ranges that the methods return. From these two, the
+    function `restored` puts the original bytes together again.
+
     Attributes
     ----------
     blobs
-        What must be stored for `restored`.
+        The blocks of bytes that hold the data without its repetitions. Each range refers to one
+        of them by its index in this list.
     """
 
     def __init__(self) -> None:

@@ -160,11 +160,13 @@ class Records(NamedTuple):
     Attributes
     ----------
     kind
-        `ITEM`, `HEAD`, `FRAMES` or `MESSAGE`.
+        `ITEM` for small results, `FRAMES` for a large result, or `MESSAGE` for a report such
+        as a warning. `HEAD` is not a result: it is the start that the pickles of the following
+        small results have in common, which is written only once.
     tasks
         For each entry, the number of its task.
     bodies
-        For each entry, its pickled data.
+        For each entry, its pickled data. For a large result, this lacks the buffers.
     frames
         The out-of-band buffers of a large result (the kind `FRAMES`).
     """

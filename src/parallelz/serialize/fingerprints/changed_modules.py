@@ -77,9 +77,13 @@ class ChangeDigests:
                     self._unseen.add(label)
 
     def parts_for(self, function: Fingerprint) -> dict[str, bytes]:
-        """Return the digests, by label, that changed module variables add to a cache key.
+        """Return the extra parts of a map's cache keys for changes to modules, by label.
 
-        `function` is the fingerprint of the map's function.
+        Most changes, such as ``config.N = 5``, add nothing, because `function`, the fingerprint
+        of the map's function, already has the values that it reads. A change adds a part if the
+        cache may hold a result that was computed without it, as by a single call or an older
+        release. The part keeps the map from reusing that result. When looking for results of
+        0.6.0, the parts that only its keys had are added, too.
         """
         covered = {(module.__name__, name) for module, name in function.module_variables}
         covered |= {(k.__module__, k.__qualname__.partition(".")[0]) for k in function.code}

@@ -87,10 +87,14 @@ class Rows:
         vars(self).pop("_loader", None)
 
     def arguments(self, kind: int, args: tuple[Any, ...]) -> Row:
-        """Return the real arguments for a call whose `args` are indices or have placeholders.
+        """Return the arguments for the user's function, from the short form in `args`.
 
-        `kind` is the kind of the call, such as `PLAIN` or `CHUNK`. The items of one chunk get
-        the same copy of a shared value.
+        If this worker already has the map's input sequences, `args` holds only each item's
+        index in them. Otherwise it holds the items, in which a placeholder may stand for a
+        value that many items share and that was sent only once.
+
+        `kind` says whether the call is for one item (`PLAIN`) or for several (`CHUNK`). The
+        items of one chunk get the same copy of a shared value.
         """
         if kind & SEEDED:
             return *self.arguments(kind & ~SEEDED, args[:-2]), *args[-2:]

@@ -23,9 +23,12 @@ _KEYS_MAX = 100  # a dict with more holds data, not settings
 class ModuleValue(NamedTuple):
     """A variable of a module or class that a function reads, with its value in this process.
 
-    For ``config.N``, `module` is "config" and `name` is "N". `readers` names the modules whose
-    functions lead to the variable, if engines import these functions instead of getting them by
-    value. `is_imported` says that the function imports the module in its own body.
+    For ``config.N``, `module` is "config" and `name` is "N". `is_imported` says that the
+    function imports the module in its own body.
+
+    `readers` has the module of each importable function in the chain of calls that ends with
+    the read. If the task calls ``lab.solve``, which reads ``config.N``, it has "lab". Engines
+    import these modules themselves, so their code may see another value than the program has.
     """
 
     module: str

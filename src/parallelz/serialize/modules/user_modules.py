@@ -179,7 +179,11 @@ def _top(name: str) -> str:
 
 @functools.lru_cache(maxsize=4096)
 def words_in(text: str) -> frozenset[str]:
-    """Return the words of source code, also those in strings and comments."""
+    """Return everything in a text that looks like a Python identifier.
+
+    Callers use this to find which modules or variables code may refer to, without parsing it.
+    Strings and comments count, too, so a name in ``import_module("lab")`` is not missed.
+    """
     return frozenset(_WORD.findall(text))
 
 

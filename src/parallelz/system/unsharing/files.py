@@ -185,8 +185,12 @@ class OpenFiles:
 def flush_new_files(warn: Callable[[str], object]) -> None:
     """Flush the files that tasks have opened and left open; warn about binary ones.
 
-    Such a file usually belongs to a copy of the program's object that opens it at the first
-    write, as matplotlib's `PdfPages` does. Inherited objects are frozen, and so not found.
+    Call this when a forked worker ends. Such a file usually belongs to the worker's copy of an
+    object that opens its file at the first write, as matplotlib's `PdfPages` does. Nobody
+    closes that copy, so a binary file may lack the ending that its format needs.
+
+    The files are found through the garbage collector. It does not list those that the worker
+    has inherited from the program, because `gc.freeze` has hidden them.
     """
     for raw, layers in plain_files(gc.get_objects()).items():
         try:
