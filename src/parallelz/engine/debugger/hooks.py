@@ -17,7 +17,11 @@ _stoppers: list[Callable[[FrameType], object]] = []
 
 
 def catch_breakpoints(stop_at: Callable[[FrameType], object]) -> None:
-    """From now on, call a function with each frame that wants to stop in a debugger."""
+    """Make `breakpoint` and `set_trace` in this worker call `stop_at`, instead of pdb.
+
+    `stop_at` gets the caller's frame, and starts a debugger that the user can reach. The usual
+    one would read the worker's own stdin, where nobody types.
+    """
     _stoppers[:] = [stop_at]
     sys.breakpointhook = _on_breakpoint
     for name in WITH_SET_TRACE:

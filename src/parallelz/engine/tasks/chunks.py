@@ -16,6 +16,9 @@ from parallelz.system.python import event_loop
 class ChunkCaller:
     """Runs the chunks of one process, and notes which item has failed.
 
+    A *chunk* is several items of a map that run as one task. If one of them raises an error,
+    the results before it are kept, so that they are not lost and the error can name its item.
+
     Parameters
     ----------
     count_failures
@@ -66,7 +69,11 @@ class ChunkCaller:
         return earlier
 
     def disown(self) -> None:
-        """Skip the chunk's remaining items, in a process that the running item has forked."""
+        """Skip the chunk's remaining items, in a process that the running item has forked.
+
+        The child has inherited the loop over the chunk. If it returned into that loop, these
+        items would run twice: in the child, and in the worker.
+        """
         self._is_forked = True
         deque(self.items, maxlen=0)
 

@@ -62,5 +62,8 @@ def free_garbage() -> None:
 
 
 def is_short(nbytes: int) -> bool:
-    """Return whether the host would run short of memory if each engine held `nbytes` more."""
+    """Return whether the host would run short of memory if each engine held `nbytes` more.
+
+    If so, a worker collects its garbage at once, instead of putting that off to save time.
+    """
     return available_bytes() < (SHORT_FACTOR + usable_core_count()) * nbytes
