@@ -58,7 +58,11 @@ def ignored_launchers(profile_dir: Path, unchosen: Collection[str]) -> str:
 
 
 def _choices_in(path: Path) -> dict[str, str]:
-    """Return the launchers other than local ones that a file names, as they are written."""
+    """Return the launchers that a config file of ipyparallel chooses, except local ones.
+
+    An example is ``{"engines": "slurm"}``. The file is searched as text, and never run. The
+    caller warns that parallelz ignores these choices.
+    """
     try:
         text = read_text(path)
     except NotText:  # the names are ASCII in any code page
