@@ -6,7 +6,10 @@ from typing import NamedTuple
 
 
 class MapMode(NamedTuple):
-    """The behaviours of a map. The defaults are those of a direct view or a pool.
+    """The switches in which the maps of `parallelz.map`, of views and of pools differ.
+
+    They decide how much of the program's state a task sees, and what it may change. The
+    defaults are those of a direct view or a pool.
 
     Attributes
     ----------
