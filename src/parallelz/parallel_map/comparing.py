@@ -110,6 +110,9 @@ def _kind_of(value: Value) -> object:
 def _parts_of(value: Value) -> dict[str, Value]:
     """Return the parts of a value under keys such as ``[0]`` or ``.slope``.
 
+    ``check=`` compares a map's result with that of a plain call part by part, so that floats
+    get a tolerance, and its warning can say where they differ.
+
     The dict is empty for a value that is compared as a whole.
     """
     if type(value) in _DISCRETE or isinstance(value, float | complex | Enum) or _is_code(value):
@@ -167,6 +170,9 @@ def _parts_of_table(value: Value) -> dict[str, Value]:
 
 def _parts_of_object(value: Value) -> dict[str, Value]:
     """Return the attributes, items and arguments that pickle would save for an object.
+
+    The keys are expressions such as ``.slope``. With these parts, ``check=`` can compare two
+    results even if their class has no ``__eq__``.
 
     The dict is empty for an object that is compared as a whole, such as a date.
     """
@@ -239,6 +245,9 @@ def _are_close(mapped: Value, plain: Value) -> bool:
 
 def _vary(one: Value, other: Value) -> bool:
     """Return whether the results of two plain calls for the same item differ.
+
+    If they do, the function is not repeatable, and ``check=`` must not blame the map for a
+    different result.
 
     A float gets no tolerance here, because two readings of a clock are close, but not equal.
     """

@@ -49,7 +49,11 @@ unentered: dict[object, int] = {}
 
 
 def warn_of_unentered() -> None:
-    """Warn once if this thread has called `using` without entering its block."""
+    """Warn once if this thread has called `using` without entering its block.
+
+    A map calls this when it starts. ``parallelz.using(...)`` without ``with`` has no effect, so
+    the map would silently run somewhere else than the user intends.
+    """
     marks = [mark for mark, thread in [*unentered.items()] if thread == threading.get_ident()]
     for mark in marks:
         unentered.pop(mark, None)

@@ -147,7 +147,11 @@ class Collector:
             warn_user(self._warnings.pop(0), CorrectnessWarning)
 
     def fail(self, task: int, failure: Failure) -> None:
-        """Record that a task has failed, unless it has an outcome already."""
+        """Record that a task has failed, unless it has an outcome already.
+
+        `task` is its number, and `failure` has the exception for the user. The map raises that,
+        or with ``return_exceptions=True`` puts it in place of the result.
+        """
         if not self.has_outcome(task):
             self.failures[task] = failure
             self.failed_count += 1
@@ -184,7 +188,11 @@ class Collector:
         return [task for task, is_stored in enumerate(self._is_stored) if not is_stored]
 
     def done_count(self) -> int:
-        """Return how many items have ended, also if their results are still unread."""
+        """Return how many items have succeeded or failed so far, for the progress bar.
+
+        The count comes from shared memory, so it includes results that the program has not read
+        yet.
+        """
         states = self._job.board.states
         count = (self._count - bytes(states).count(UNFINISHED)) * self._job.chunksize
         if states[-1] != UNFINISHED:  # the last chunk may be shorter

@@ -42,7 +42,11 @@ class Dealer:
         return [each.file.fd for each in (self._next, *self._blocks)]
 
     def has_tasks(self) -> bool:
-        """Return whether any task has not been taken by a worker yet."""
+        """Return whether any task has not been taken by a worker yet.
+
+        If none is left, the program need not fork another worker, or replace one that has
+        crashed.
+        """
         return self._next.add(0) < self._count or any(map(_has_tasks, self._blocks))
 
     def begin_again(self, count: int) -> None:

@@ -105,7 +105,10 @@ class Child:
 
     @property
     def running_s(self) -> float:
-        """The seconds since the worker started its latest task."""
+        """The seconds since the worker started its latest task.
+
+        After Ctrl-C, the map uses this to name the item that has run longest.
+        """
         return time.monotonic() - float(self.row[STARTED_S])
 
     def hear_bell(self) -> None:

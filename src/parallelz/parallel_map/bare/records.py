@@ -96,7 +96,11 @@ class RecordWriter:
             self._staged_length[0] = start + len(record)
 
     def flush(self) -> None:
-        """Move the staged small results to the file, where the program can read them."""
+        """Write the small results that have gathered in shared memory to the worker's file.
+
+        They gather there because one write for each would be slow. While the worker lives, the
+        program reads only the file, so the worker calls this periodically.
+        """
         if length := self._staged_length[0]:
             self._append([self._staged[:length]], length)
             self._staged_length[0] = 0

@@ -228,6 +228,8 @@ class _RowPlan(Sharing):
         """Return whether a sample of the map's items contains random generators.
 
         If so, all items are searched later, to warn of tasks that would draw the same numbers.
+
+        If items share one generator, each task gets a copy in the same state.
         """
         copied_generators.clear()
         self._read(self._sample)

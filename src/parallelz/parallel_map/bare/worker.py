@@ -367,12 +367,21 @@ class Worker:
         return f"{os.getpid()}-{int(self._row[TASK])}"
 
     def after_each_task(self, function: Callable[[], object]) -> None:
-        """Register a function to call after each task, unless it is registered already."""
+        """Register a function to call after each task, unless it is registered already.
+
+        Code that runs inside a task uses this to clean up when the task ends. For example, the
+        debugger then releases the terminal.
+        """
         if function not in self._after_task:
             self._after_task.append(function)
 
     def run_meanwhile(self, timeout_s: float) -> bool:
-        """Return False, because this worker has no other task to run while one waits."""
+        """Return False, because this worker has no other task to run while one waits.
+
+        An engine can run another task while the present one waits for a result. A worker that
+        the program has forked itself offers the same method, but returns at once, and ignores
+        `timeout_s`.
+        """
         return False
 
     def stop(self, reason: str) -> None:
