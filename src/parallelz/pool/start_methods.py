@@ -37,12 +37,20 @@ def method_of(context: object) -> str | None:
 
 
 def wants_forks(context: object) -> bool:
-    """Return whether the program has chosen forks, or runs on Linux and has chosen nothing."""
+    """Return whether the program has chosen forks, or runs on Linux and has chosen nothing.
+
+    That is, whether workers should be forks of the program instead of new processes. The choice
+    is `context`, a start method's name or a context of `multiprocessing`, or else what was
+    passed to `multiprocessing.set_start_method`.
+    """
     return _chosen_method(context) in ((None, "fork") if FORKS_SAFELY else ("fork",))
 
 
 def is_kernel_or_engine() -> bool:
-    """Return whether this is a notebook's kernel or a worker, which are never forked."""
+    """Return whether this is a notebook's kernel or a worker, which are never forked.
+
+    A map that is called in such a process starts new processes as its workers.
+    """
     in_kernel = "ipykernel" in sys.modules and hasattr(running_shell(), "kernel")
     return in_kernel or is_on_engine()
 
