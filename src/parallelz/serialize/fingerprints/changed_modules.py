@@ -142,6 +142,9 @@ def _is_unseen(change: Change) -> bool:
     """Return whether a change to a module is of a kind that cache keys would not notice.
 
     That is so for replaced code, context variables and thread-local data.
+
+    The cache key of a map then needs the hash of the new value as an extra part. Otherwise the
+    map could reuse a result that was computed without the change.
     """
     return (
         issubclass(type(change.old), _CODE)

@@ -23,6 +23,10 @@ def surplus_in(stored: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return the digests of a stored function that keys of 0.6.0 had, but ours may lack.
 
     These are the changes to modules, and the versions of parallelz and of what it requires.
+
+    `stored` has the hashes of all that a cached function depends on, by label. With the
+    returned ones, the cache can rebuild the old keys, and so reuse the results that release
+    0.6.0 has saved.
     """
     labels = {label for label in stored if label.startswith(CHANGE_TO)}
     if VERSION_OF + "parallelz" in stored:
@@ -36,6 +40,9 @@ def may_be_same(stored: Mapping[str, bytes], now: Mapping[str, bytes]) -> bool:
     """Return whether two functions' digests differ only in what keys of 0.6.0 had extra.
 
     `stored` are the digests of a cached function by label, and `now` those of the present one.
+
+    If so, the results that release 0.6.0 has cached for the one may be valid for the other, and
+    are worth looking up. The extra parts are versions of packages and changes to modules.
     """
     surplus = surplus_in(stored)
     differing = (k for k in stored.keys() | now.keys() if stored.get(k) != now.get(k))

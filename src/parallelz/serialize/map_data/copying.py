@@ -30,7 +30,12 @@ Row = tuple[object, ...]
 
 
 def is_plain(value: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether this is an array or a table that its library copies as pickle would."""
+    """Return whether this is an array or a table that its library copies as pickle would.
+
+    If so, a worker can give a task its own copy through `plain_copy`, which is faster than
+    pickling. That excludes arrays of objects, arrays in shared memory, and all values once a
+    custom serializer is registered.
+    """
     if serializers:
         return False
     is_array = type(value) is array_type()

@@ -23,7 +23,11 @@ LENGTH_MAX = 64
 
 
 def fields_of(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
-    """Return what a short tuple, list or dictionary holds; nothing for any other object."""
+    """Return what a short tuple, list or dictionary holds; nothing for any other object.
+
+    For a dictionary, these are its values. A map looks among them for data that its items
+    share, such as the grid in ``(grid, 1)`` and ``(grid, 2)``, to send it only once.
+    """
     if not is_container(type(value)) or len(value) > LENGTH_MAX:
         return ()
     fields: Iterable[object] = value.values() if type(value) is dict else value
@@ -132,7 +136,11 @@ class RecordReader:
 
 
 def _is_plain(sample: object) -> bool:
-    """Return whether pickle copies the objects of this one's class by their attributes."""
+    """Return whether pickle copies the objects of this one's class by their attributes.
+
+    Only then can a map take such an object apart, send a large attribute separately, and
+    rebuild the object on a worker with the same result as pickle.
+    """
     kind: Any = type(sample)
     if issubclass(kind, tuple | type) or kind in reducers(is_bare=False):
         return False

@@ -77,7 +77,11 @@ class Rows:
         return SharedLoader(self._shared)
 
     def take_from(self, function: Any) -> None:  # noqa: ANN401 - any callable
-        """Take the map's input sequences from its unpickled function, if that holds them."""
+        """Take the map's input sequences from its unpickled function, if that holds them.
+
+        A map may send all its items once, as the first argument of a `partial`. Each task then
+        brings only an index, which `arguments` looks up in these sequences.
+        """
         if self._source.is_carried:
             self._columns = function.args[0]
 

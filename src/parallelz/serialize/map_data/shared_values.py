@@ -188,7 +188,12 @@ def with_placeholders(
 
 
 def shared_numbers_in(values: Iterable[Any]) -> set[int]:
-    """Return the indices of the shared values whose placeholders are in these arguments."""
+    """Return the indices of the shared values whose placeholders are in these arguments.
+
+    A *shared value* is an object that many items of a map contain. It is sent once, and the
+    items get a numbered placeholder instead. So the result says which of these objects a task
+    needs.
+    """
     found: set[int] = set()
     for value in values:
         if type(value) is Holder:
@@ -272,7 +277,12 @@ class SharedPickles:
 
     @property
     def repeated_count(self) -> int:
-        """How often a mutable object was pickled again, because several values contain it."""
+        """How often a mutable object was pickled again, because several values contain it.
+
+        The values are those that a map's items share, and each has a pickle of its own. A high
+        count means that they are linked, like the nodes of one graph, so that sending them
+        separately does not pay.
+        """
         return self._member_count - len(self._member_ids)
 
     def joined(self) -> Payload:

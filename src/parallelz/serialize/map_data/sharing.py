@@ -277,7 +277,12 @@ def _is_small_array(value: Any) -> bool:  # noqa: ANN401 - any object
 
 
 def objects_of(rows: Iterable[Row]) -> Iterator[list[object]]:
-    """Yield the arguments in `rows` that may hold mutable objects, in bounded groups."""
+    """Yield the arguments in `rows` that may hold mutable objects, in bounded groups.
+
+    Each row has the arguments of one item of a map. Numbers, strings and placeholders are left
+    out. Callers search one group at a time for objects that the items have in common with other
+    data, such as that of the function.
+    """
     skipped = {*SIMPLE_TYPES, SharedValue}
     objects = (each for each in chain.from_iterable(rows) if type(each) not in skipped)
     return map(list, chunked(objects, SLICE_COUNT_MAX))

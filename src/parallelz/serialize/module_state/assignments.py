@@ -71,7 +71,12 @@ class Code:
         return [*dict.fromkeys(naming + holding)]
 
     def reads(self, change: Change) -> bool:
-        """Return whether these functions may read the changed variable or attribute."""
+        """Return whether these functions may read the changed variable or attribute.
+
+        `change` is something that the program has set in a module, such as ``config.N = 5``. If
+        the tasks' code reads it, their results may depend on it. The answer is a guess from
+        names, so a namesake counts, too.
+        """
         if self.users_of(change):
             return True
         # Naming a class reads none of its attributes, but ``Model()`` runs ``Model.__init__``.
@@ -92,13 +97,22 @@ class Code:
         return writers + self._cached_properties_of(change) + self._flag_helpers(users, change)
 
     def _cached_properties_of(self, change: Change) -> list[FunctionType]:
-        """Return the method behind ``backend.pid``, if that is a `cached_property`."""
+        """Return the method behind ``backend.pid``, if that is a `cached_property`.
+
+        The first read of such a property stores its value in the object. That looks like a
+        change by the program, although no code assigns it. So the method counts as its writer.
+        """
         member = _member_of(change.node.value, change.names[-1])
         method = member.func if type(member) is cached_property else None
         return [method] if type(method) is FunctionType else []
 
     def _flag_helpers(self, users: list[FunctionType], change: Change) -> list[FunctionType]:
-        """Return the helpers in calls like ``once(state, "library")``, which set a flag."""
+        """Return the helpers in calls like ``once(state, "library")``, which set a flag.
+
+        `change` has set a value to True, and `users` are the functions that mention it. They
+        may leave the assignment to a function that they call. That one must count as the
+        writer, or workers would get the flag and skip their own set-up.
+        """
         if change.value is not True:
             return []
         named = (value for user in users for value in _variables_of(user).values())
@@ -155,13 +169,22 @@ class Code:
 
 
 def reads_variable(function: FunctionType, change: Change) -> bool:
-    """Return whether a function reads the variable or attribute that has changed."""
+    """Return whether a function reads the variable or attribute that has changed.
+
+    `change` is something that the program has set in a module. A function that both reads and
+    assigns it probably guards a one-time set-up, as in ``if not _ready: ...``.
+    """
     facts = facts_of(function.__code__)
     return change.names[-1] in facts.read | facts.read_attributes
 
 
 def _writes(function: FunctionType, change: Change) -> bool:
-    """Return whether a function assigns the changed variable, or fills the container."""
+    """Return whether a function assigns the changed variable, or fills the container.
+
+    `change` is a difference between a module and its state after the import. If a task's
+    function can make that change itself, as with an entry in a memo, the program may not need
+    to send it. The answer is a guess from the bytecode.
+    """
     kind, key = change.place
     facts = facts_of(function.__code__)
     if type(change.node.value) is CellType:  # ``nonlocal done`` in a decorator
@@ -180,7 +203,12 @@ def _writes(function: FunctionType, change: Change) -> bool:
 
 
 def is_blank(value: object) -> bool:
-    """Return whether a value may mean that something has not been set up yet."""
+    """Return whether a value may mean that something has not been set up yet.
+
+    That is None, True, False, or the mark for a missing variable. Code that replaces such a
+    value, as in ``if MODEL is None: MODEL = load()``, probably initializes it, and does not
+    change a setting.
+    """
     return value is Absent or value is None or type(value) is bool
 
 

@@ -86,7 +86,12 @@ class ModuleState:
                 raise
 
     def end_program(self) -> None:
-        """Forget what tasks have computed from the changes of the previous program."""
+        """Forget what tasks have computed from the changes of the previous program.
+
+        An engine may serve several programs in turn. This undoes the last one's changes to
+        modules, such as ``config.N = 5``, and empties the memos that tasks have filled under
+        them, so that the next program gets no outdated values.
+        """
         self.use(None)
         if self._versions:
             self._reset()

@@ -61,7 +61,12 @@ class ProgramCode:
 
     @cached_property
     def has_tried_tasks(self) -> bool:
-        """Whether the program may have run the tasks' code: ``f(0)``, or ``map(lab.f, xs)``."""
+        """Whether the program may have run the tasks' code: ``f(0)``, or ``map(lab.f, xs)``.
+
+        That means a trial call in its own process, outside the parallel map. Such a call may
+        have left flags and memos in modules, which are then no settings of the user. The answer
+        is a guess from the source.
+        """
         name = re.escape(self._mapped_name)
         call = re.compile(rf"(?<!def )\b{name}\(|(?<![\w.])map\(\s*[\w.]*\b{name}\b")
         return any(map(call.search, script_texts())) or any(
@@ -73,6 +78,9 @@ class ProgramCode:
 
         It does not if the function has no parameters, or if each call in the script is
         ``load()``.
+
+        If it does, what the function stores in its module is probably the user's choice, which
+        workers would not arrive at themselves.
         """
         text = "\n".join(script_texts())
         call_count = text.count(f"{function.__name__}(")
@@ -104,7 +112,11 @@ class ProgramCode:
 
     @cached_property
     def _script(self) -> list[CodeType]:
-        """The script's top level and functions, without those that the tasks call."""
+        """The script's top level and functions, without those that the tasks call.
+
+        They are compiled again from the source. Their names and assignments show which
+        variables of modules the user has set on purpose.
+        """
         reached = {_position_of(function.__code__) for function in self._tasks.functions}
         codes = (code for text in script_texts() for code in _codes_in(text))
         return [code for code in codes if _position_of(code) not in reached]

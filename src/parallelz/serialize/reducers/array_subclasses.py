@@ -17,7 +17,11 @@ _hooks_of = operator.attrgetter("__reduce__", "__reduce_ex__", "__setstate__")
 
 
 def loses_attributes(kind: type) -> bool:
-    """Return whether this is a subclass from outside numpy that leaves pickling to numpy."""
+    """Return whether this is a subclass from outside numpy that leaves pickling to numpy.
+
+    The pickle of such an array has its elements, but not the attributes that the subclass adds,
+    such as a unit. It needs `reduce_with_attributes`, or these would be missing on the worker.
+    """
     bases = array_type(), getattr(sys.modules.get("numpy.ma"), "MaskedArray", None)
     return str(kind.__module__).partition(".")[0] != "numpy" and any(
         base in kind.__mro__ and _hooks_of(kind) == _hooks_of(base) for base in bases

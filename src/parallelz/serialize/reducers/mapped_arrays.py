@@ -69,7 +69,10 @@ def span_of(array: Any, whole: Any) -> tuple[int, int, int]:  # noqa: ANN401 - o
 
 
 def memmap_behind(array: Any) -> Any:  # noqa: ANN401 - of numpy
-    """Return the whole memmap whose memory an array shows, if it is for reading; or None."""
+    """Return the `numpy.memmap` of which `array` is a view, if its mode is "r"; or None.
+
+    Such an array can be sent as its position in the file, instead of as a copy of its data.
+    """
     numpy, whole = sys.modules["numpy"], array
     while isinstance(whole.base, numpy.ndarray):
         whole = whole.base
