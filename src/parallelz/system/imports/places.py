@@ -147,12 +147,21 @@ def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any 
 
 
 def is_frozen(holder: object) -> bool:
-    """Return whether an object is immutable: a tuple, a bound method or a `partial`."""
+    """Return whether an object is immutable: a tuple, a bound method or a `partial`.
+
+    If something inside it has changed, a worker cannot write that part into its own copy, so
+    the whole object must be sent.
+    """
     return issubclass(type(holder), (tuple, MethodType, partial))
 
 
 def is_same(old: Any, new: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether two values are one object, or are equal and immutable."""
+    """Return whether two values are one object, or are equal and immutable.
+
+    This decides whether a module's variable has changed since the import. Only numbers,
+    strings, bytes and tuples are compared by value, so no ``__eq__`` of the user runs, and an
+    equal new list counts as a change.
+    """
     if old is new or type(old) is not type(new):
         return old is new
     if type(old) is tuple:

@@ -590,7 +590,11 @@ def find(path: Path) -> object:
 
 
 def is_of_library(name: str, value: object) -> bool:
-    """Return whether a library owns an object, as after ``from os import environ``."""
+    """Return whether a library owns an object, as after ``from os import environ``.
+
+    That is so if a library's module has the same `value` under the same `name`. Such an object
+    is not the user's data, so changes inside it are neither tracked nor sent to workers.
+    """
     parts = str(type(value).__module__).split(".")
     homes = ["sys", *(".".join(parts[: end + 1]) for end in range(len(parts)))]
     modules = (sys.modules.get(each) for each in homes if each not in own_names)

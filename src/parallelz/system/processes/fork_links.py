@@ -133,7 +133,11 @@ def read_into(fd: int, buffer: memoryview, position: int) -> None:
 
 
 def has_file_size_limit() -> bool:
-    """Return whether ``ulimit -f`` is set, which also applies to files in memory."""
+    """Return whether ``ulimit -f`` is set, which also applies to files in memory.
+
+    Workers that a map forks itself pass their results through such files, and might hit the
+    limit. So the map then runs on a cluster.
+    """
     if sys.platform == "linux":
         return resource.getrlimit(resource.RLIMIT_FSIZE)[0] != resource.RLIM_INFINITY
     else:

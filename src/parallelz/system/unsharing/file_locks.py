@@ -56,7 +56,11 @@ def share_locks(
 
 
 def locked_among(files: Iterable[OpenDescriptor]) -> dict[int, OpenDescriptor]:
-    """Return the files that the program has locked with `flock`, by their descriptors."""
+    """Return the files that the program has locked with `flock`, by their descriptors.
+
+    A forked worker opens such a file again, and so does not own the lock. Unless its `flock` is
+    replaced, a task that locks the file would wait forever.
+    """
     return {each.fd: each for each in files if each.is_regular and _is_locked(each.fd)}
 
 

@@ -62,7 +62,11 @@ class InheritedQueues:
         return get(*args, **options)
 
     def have_grown(self) -> bool:
-        """Return whether data was added to a queue that this worker never reads."""
+        """Return whether data was added to a queue that this worker never reads.
+
+        Such data is lost: the forked worker has only a copy of the queue, and lacks the
+        program's thread that would empty it. The caller then warns the user.
+        """
         unread = [*self._unread.values()]
         return any(internals.length_of_queue(each) > length for each, length in unread)
 
