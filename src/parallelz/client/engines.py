@@ -137,7 +137,11 @@ def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
 
 
 def listed(connection: Connection, targets: int | str | Sequence[int] | None) -> list[EngineId]:
-    """Return the ids that the targets of a view stand for, even if these engines have left."""
+    """Return a view's `targets` as a list of engine ids, without checking that they exist.
+
+    None and "all" give the engines that are present now. Explicit ids are returned even if
+    those engines have left.
+    """
     if targets is None or isinstance(targets, str):
         return list(connection.ledger.engines)
     return [EngineId(targets)] if isinstance(targets, int) else [*map(EngineId, targets)]
@@ -256,7 +260,11 @@ def order(
     *,
     waits: bool = True,
 ) -> None:
-    """Send engines a message such as `InterruptEngines`; if `waits`, until they have it."""
+    """Send a control message, such as `InterruptEngines`, to the engines in `targets`.
+
+    `kind` is the class of the message. It overtakes the tasks that are queued there. With
+    `waits`, return only after the engines have received it.
+    """
     engine_ids = resolve_to_list(connection, targets)
     send = connection.answer_to if waits else partial(connection.ask, is_read=False)
     send(lambda number: kind(number, engine_ids))

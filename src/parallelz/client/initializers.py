@@ -132,9 +132,11 @@ def _is_inherited(connection: Connection, function: object) -> bool:
 
 
 def _inherited_state(connection: Connection, origin: Origin, otherwise: Digest) -> Digest:
-    """Return a digest of an initializer that forked workers inherited, with its arguments.
+    """Return a digest of the present state of a pool's initializer and its arguments.
 
-    Return `otherwise` if the function or a global that it reads has changed since the fork.
+    `origin` has that function and its call, which forked workers inherited instead of receiving
+    a pickle. Return `otherwise`, the digest from when the initializer was added, if the
+    function or a global that it reads has changed since the fork.
     """
     variables = globals_read_by(origin.function).items()
     with comparing(connection.definitions.comparison()):
@@ -217,9 +219,10 @@ def _trial_task(
 ) -> tuple[Definition, tuple[object, ...]]:
     """Return a function and arguments for the tasks that make engines run a new initializer.
 
-    Usually the function does nothing. If the initializer `is_first`, the function makes engines
-    drop what the initializers of closed clients and pools have left, so that it does not pile
-    up.
+    Engines run the initializers that are attached to a task before the task itself, so the
+    function usually does nothing. `is_first` says that the client or pool has no other
+    initializer yet. The function then makes engines drop what the initializers of closed
+    clients and pools have left, so that it does not pile up.
     """
     if not is_first:
         return named_definition("types", "NoneType"), ()

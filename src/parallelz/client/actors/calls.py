@@ -215,7 +215,11 @@ class Caller:
     # -- the end ---------------------------------------------------------------------------
 
     def interrupt(self) -> None:
-        """Cancel the unfinished calls, without ending the engine."""
+        """Ask the controller to cancel the actor's unfinished calls, without waiting.
+
+        This is for Ctrl-C. The engine is never killed, even if a call ignores the interrupt, so
+        the actor can still be closed properly.
+        """
         if ids := self._unfinished():
             self.connection.ask(lambda n: CancelTasks(n, ids, math.inf), is_read=False)
 
@@ -245,7 +249,12 @@ class Caller:
         return self.closing
 
     def finish_closing(self) -> None:
-        """Wait until the actor is closed, and report once what has gone wrong."""
+        """Wait until the actor is closed, and report a failure that the user has not seen yet.
+
+        Raise the unread error of the factory that should have created the actor, or else the
+        error of its ``close``. If its engine has died unnoticed, only warn. Later calls report
+        nothing.
+        """
         closing, creation = self.begin_closing(), self.creation
         closing.wait()
         if self._is_end_known:

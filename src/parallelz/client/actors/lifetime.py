@@ -94,7 +94,10 @@ def close(caller: Caller) -> None:
 
 
 def drop(caller: Caller) -> None:
-    """Close an actor whose handle was dropped, without waiting."""
+    """Start to close an actor because the program no longer refers to its handle or stream.
+
+    A finalizer calls this, so it does not wait, and ignores that the client may be closed.
+    """
     with contextlib.suppress(ClientClosed, ClusterError):
         caller.begin_closing(is_dropped=True)
 

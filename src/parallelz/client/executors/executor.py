@@ -184,10 +184,11 @@ class TaskFuture(Future[T]):
         return super().done()
 
     def take_answer(self) -> None:
-        """Set the result from the answer of the task.
+        """Unpickle the outcome of the finished task, and make it this future's result or error.
 
-        After a KeyboardInterrupt, the result is either set or not, and another thread can do
-        this again.
+        If the task was aborted, the future is cancelled instead. Several threads may call this,
+        and only the first sets the result. After a KeyboardInterrupt, it is safe to call it
+        again.
         """
         answer = self._submission.answers[0]
         assert answer is not None
@@ -494,7 +495,11 @@ class ViewExecutor(Executor, Generic[V]):
         return False
 
     def give_up(self, futures: list[TaskFuture[Any]]) -> None:
-        """Abort those of the tasks that have not started."""
+        """Cancel those `futures` whose tasks have not started, and let the others run on.
+
+        This waits up to `CANCEL_WAIT_S` for the aborts to be confirmed. A future that is still
+        unfinished then is marked as running.
+        """
         waiting = [future for future in futures if not future.done()]
         if not waiting or self.connection.is_closed:
             return
@@ -521,7 +526,10 @@ class ViewExecutor(Executor, Generic[V]):
         return is_done
 
     def take_end(self, reason: str) -> None:
-        """Set an error for all futures whose results will never arrive."""
+        """Fail all unfinished futures with `BrokenExecutor`, because the connection has ended.
+
+        Otherwise their callers would wait for ever. `reason` becomes the message of the error.
+        """
         for future in list(self._pending.values()):
             if not future.done():
                 future.fail(BrokenExecutor(reason))
@@ -642,7 +650,11 @@ class ExecutorMaps:
                 abort(self._connection, task_ids)
 
     def places(self, groups: Iterable[Group] | None = None) -> Iterator[TaskRef]:
-        """Yield the tasks of these groups. None: of all unfinished ones."""
+        """Yield a pair ``(submission, index)`` for each task, so that it can be cancelled.
+
+        Each of the `groups` has tasks of a map that were submitted together. None stands for
+        all groups of this executor that still have unfinished tasks.
+        """
         for group in self._unfinished.copy().values() if groups is None else groups:
             yield from places_of(group.submission)
 

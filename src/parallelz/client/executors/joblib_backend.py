@@ -241,12 +241,11 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
 
 def register(name: str, *, make_default: bool, **engines: object) -> None:
-    """Register a backend with joblib.
+    """Make parallelz available to ``joblib.parallel_config`` as the backend `name`.
 
-    Parameters
-    ----------
-    **engines
-        Defaults for `view` or `find` of `ParallelzBackend`, which programs can override.
+    With `make_default`, joblib also uses it if the program names no backend. `engines` has
+    keywords for `ParallelzBackend` that say where batches run: a fixed `view`, or a function
+    `find` that returns one for each `Parallel`. Programs can override them.
     """
     make = partial(ParallelzBackend, **engines)  # type: ignore[arg-type]
     register_parallel_backend(name, make, make_default=make_default)

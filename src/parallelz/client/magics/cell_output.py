@@ -38,12 +38,11 @@ class HeldText:
                 self._since_s = now_s
 
     def take(self, now_s: float, *, is_last: bool) -> list[tuple[list[int], str]]:
-        """Return the output to show now: strings, each with the tasks that wrote it.
+        """Remove and return the buffered output that is due to be shown at the time `now_s`.
 
-        Parameters
-        ----------
-        is_last
-            Whether to return everything, because nothing will follow.
+        Each entry is a pair of the indices of some tasks and the text that they all wrote.
+        Lines that every task has written are due at once. Other text waits for `HOLD_S`, in
+        case the remaining tasks print the same. With `is_last`, all text is due.
         """
         if self._since_s is None:
             return []
@@ -89,14 +88,12 @@ def ranges_text(engine_ids: Iterable[int]) -> str:
 
 
 class CellOutput(ABC):
-    """Reads the output of the tasks of a cell; its subclasses show it.
+    """Shows what engines print while they run a ``%%px`` cell, and a progress bar.
 
-    Parameters
-    ----------
-    readers
-        The readers of the tasks whose output to show. May be empty.
-    bar_after_s
-        When a progress bar of the engines appears. Negative: never.
+    Subclasses do the drawing, for a terminal or a notebook. `readers` has one reader for each
+    task's output, and is empty if the output is not shown live. `count` is the number of tasks.
+    With `has_headings`, a label such as ``[stdout:0]`` names the engine. The bar appears after
+    `bar_after_s` seconds, or never if that is negative.
     """
 
     def __init__(

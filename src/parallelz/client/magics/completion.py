@@ -29,14 +29,11 @@ def complete_on_engines(
     find_view: Callable[[], DirectView],
     is_automatic: Callable[[], bool],
 ) -> None:
-    """Ask the engines to complete the code of a magic.
+    """Make Tab in IPython complete names from an engine, in code that will run on engines.
 
-    Parameters
-    ----------
-    magic
-        The name of the magic, such as ``px``. An earlier completion for it is replaced.
-    is_automatic
-        Returns whether all cells are for the engines.
+    That is the code after the magic named `magic`, such as ``%px``, or any cell while
+    `is_automatic` returns True, as it does after ``%autopx``. `find_view` returns the view
+    whose first engine is asked. This replaces an earlier completer for the same magic.
     """
 
     def complete(context: CompletionContext) -> _Found:
@@ -109,7 +106,12 @@ def _set_matcher(
 def code_for_engines(
     text: str, line_number: int, column: int, magic: str, *, is_automatic: bool
 ) -> tuple[str, int] | None:
-    """Return the line at the cursor and the column in it; None if it is not for the engines."""
+    """Return the line of code that an engine should complete, and the cursor's column in it.
+
+    `text` is the cell, with the cursor at `line_number` and `column`. A leading ``%px`` (the
+    `magic`) is cut off. Return None if the line will run locally. `is_automatic` says that
+    ``%autopx`` is on, so that ordinary lines run on the engines, too.
+    """
     line = text.split("\n")[line_number]
     start = re.match(rf"\s*%{re.escape(magic)}\s+", line)
     if start is not None and start.end() <= column:

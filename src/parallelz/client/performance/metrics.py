@@ -26,12 +26,9 @@ Samples = Mapping[str, float]
 def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> str:
     """Return the metrics of a cluster, in the text format of Prometheus.
 
-    Parameters
-    ----------
-    overview
-        None: the controller does not answer.
-    memory_bytes
-        See `sampling.memory_by_role`.
+    `overview` is the controller's summary of tasks and engines. If it is None, the only metric
+    says that the controller is down. `memory_bytes` has the memory in use for each kind of
+    process: "engine", "controller" and "recorder".
     """
     text = _metric("up", "Whether the controller answers.", _one(overview is not None))
     return text if overview is None else text + "".join(_metrics(overview, memory_bytes))

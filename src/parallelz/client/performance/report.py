@@ -69,7 +69,8 @@ def write_report(
 ) -> Path:
     """Write an HTML report about past tasks to a file, and return its path.
 
-    `report_about` describes `engines` and `is_own`.
+    `engines` provides the Python versions that the report lists. `is_own` says that this
+    process submitted the tasks, so the versions of its imported packages are listed, too.
     """
     file = file_for(path, "report", ".html", ".htm")
     page = report_about(run, engines, is_own=is_own)

@@ -130,14 +130,13 @@ def request_stacks(
     seconds: float = 0.0,
     timeout_s: float | None = None,
 ) -> dict[EngineId, Stacks]:
-    """Return what engines are doing.
+    """Ask engines for the call stacks of their tasks, and return them by engine id.
 
-    Parameters
-    ----------
-    seconds
-        How long to sample them. 0: take one snapshot.
-    timeout_s
-        How long to wait for the engines, and then for their supervisors. None: as usual.
+    With `seconds` above 0, the engines sample their stacks for that long, as for a profile.
+    Otherwise they take one snapshot. If an engine does not answer, its supervisor process is
+    asked to read the stack from outside. If that fails too, the entry has only a remark.
+
+    `timeout_s` replaces the default limit of each of these two waits.
     """
     with ExitStack() as at_end:
 

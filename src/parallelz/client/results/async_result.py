@@ -775,9 +775,10 @@ class AsyncResult(Future[R]):
             self.set_exception(RuntimeError())
 
     def _get_snapshot(self) -> tuple[bool, bool, object, BaseException | None]:
-        """Return what `asyncio.wrap_future` asks for, since Python 3.15, when this is done.
+        """Return the state of this finished result as ``(done, cancelled, value, error)``.
 
-        That is whether it is done and whether it was cancelled, the result and the error.
+        Since Python 3.15, `asyncio.wrap_future` copies a future's outcome through this private
+        method. The inherited one would not find the value, which this class stores elsewhere.
         """
         error = None if self.cancelled() else self.exception()
         value = None if error or self.cancelled() else self.result()

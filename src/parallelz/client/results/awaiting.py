@@ -78,7 +78,12 @@ async def until_done(
     when_done: Callable[[Callable[[], object]], Callable[[], object]],
     is_ready: Callable[[], bool],
 ) -> None:
-    """Wait for a result. `when_done` adds a callback, and returns what removes it again."""
+    """Wait until `is_ready` returns True, without blocking the event loop.
+
+    This implements ``await result``. `when_done` registers a callback for the end of the tasks,
+    and returns a function that unregisters it. If the connection ends first, raise ClientClosed
+    or ClusterError.
+    """
     alarm = Alarm(connection)
     give_up = when_done(alarm.ring)
     try:

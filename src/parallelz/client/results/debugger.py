@@ -82,7 +82,11 @@ def debug_stopped(
 
 
 def _may_ask() -> bool:
-    """Return False in a notebook that runs without its user, as with nbconvert."""
+    """Return whether a debugger may prompt for input, as far as a notebook is concerned.
+
+    This is False only in a notebook that runs unattended, as with nbconvert, where nobody could
+    answer.
+    """
     return not is_notebook() or bool(getattr(running_shell().kernel, "_allow_stdin", True))
 
 
@@ -191,7 +195,11 @@ def _answer(connection: Connection, debugged: Debugged, prompt: str) -> None:
 
 
 def _output_of(connection: Connection, debugged: Debugged) -> Callable[[], None]:
-    """Return a function that shows what the task has printed since its last call."""
+    """Return a function that prints the new stdout and stderr of the task being debugged.
+
+    The debugger's dialogue calls it before each prompt, so the user sees what a step has
+    printed. Output from before this call is skipped.
+    """
     place = connection.ledger.find(debugged.task_id)
     if place is None:
         return lambda: None

@@ -38,10 +38,11 @@ def held_among(tasks: Numbered) -> list[tuple[Answer, HeldResult]]:
 def wait_for_copies(
     connection: Connection, tasks: Numbered, timeout_s: float | None, began_s: float
 ) -> None:
-    """Copy the values of these tasks here, several at a time.
+    """Download those results of `tasks` that are still on other hosts, and wait for them.
 
-    The timeout counts from `began_s`. Without ``keep=True``, programs expect that a result
-    which is ready can be read, so then it applies only if no data has arrived for `STALL_S`.
+    Raise TimeoutError if they have not arrived `timeout_s` after the monotonic time `began_s`.
+    Without ``keep=True``, programs expect that a result which is ready can be read. So then the
+    timeout applies only once no data has arrived for `STALL_S`.
     """
     results = [held for _, held in held_among(tasks)]
     least_s = 0.0 if any(held.is_kept for held in results) else STALL_S
@@ -65,7 +66,11 @@ def is_kept(submission: Submission) -> bool:
 
 
 def may_run_elsewhere(connection: Connection) -> bool:
-    """Return whether there are engines on other hosts, or none yet."""
+    """Return whether tasks may run on another host than the controller's.
+
+    That is so if an engine is on another host, or if none has joined yet. Callers then try to
+    pass large results from task to task without downloading them.
+    """
     hosts = {engine.peer.host_id for engine in connection.ledger.engines.values()}
     return hosts != {connection.info.host_id}
 

@@ -293,7 +293,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
             return self.get()
 
     def _take_finished(self) -> dict[int, object]:
-        """Return the results that have arrived, by the numbers of their items; forget them."""
+        """Return the values that a failed or interrupted map has computed, by item index.
+
+        They include the items of a chunk before the one that raised. Failed, aborted and
+        unfinished items are left out. This object then drops its own unpickled values, so that
+        they can be freed.
+        """
         finished: dict[int, object] = {}
         for number, (submission, index) in enumerate(self._places):
             answer = submission.answers[index]
@@ -427,9 +432,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
     # -- as arguments ----------------------------------------------------------------------
 
     def as_arguments(self) -> Iterable[object]:
-        """Return the items for other tasks: large ones as results, which need not come here.
+        """Return this map's results in the form that another map should take as its input.
 
-        The iterator holds no item that it has yielded, so each can be freed by itself.
+        Large results are represented by references to their tasks, so that they need not come
+        to this process. The iterator then holds no item that it has yielded, and each can be
+        freed by itself. For small results, return this object, which yields the values.
         """
         return self._split_arguments() if self.is_worth_splitting() else self
 
@@ -450,10 +457,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
         )
 
     def is_worth_splitting(self) -> bool:
-        """Return whether the results are large, or may be.
+        """Return whether another map should get these results by reference, one for each task.
 
-        Small items travel much faster in slices, so a map waits for its first one if it is
-        long, or if all engines are on this host.
+        That pays for large results, which then need not pass through this process. Small ones
+        travel much faster as plain values, many in one message. To tell which they are, this
+        may wait for the first task. It does not wait, and returns True, for a running map with
+        ``keep=True``, or for a short one that may run on other hosts.
         """
         if self.ready():
             return bool(held_among(self._notable_places()))

@@ -71,9 +71,11 @@ class SliceValues:
         return (answer.first, values) if values else None
 
     def note_freed(self, nbytes: int) -> None:
-        """Return the memory of dropped pickles to the system, once it is much.
+        """Count `nbytes` of pickles as dropped, and trim the heap after every `TRIM_BYTES`.
 
-        The C library keeps it for the thread that received them, so values cannot reuse it.
+        Trimming returns free memory to the operating system. Otherwise the C library would keep
+        it for the thread that received the pickles, and the unpickled values could not reuse
+        it.
         """
         self._freed_bytes += nbytes
         if self._freed_bytes >= TRIM_BYTES:
@@ -112,14 +114,12 @@ class SliceValues:
     def all(
         self, count: int, value_of: Callable[[int], object], first: list[object] | None = None
     ) -> tuple[list[object], list[Failed]]:
-        """Return the values of all tasks, which have ended, and the failures among them.
+        """Return the values of all `count` finished tasks in order, and a list of the failures.
 
-        Parameters
-        ----------
-        value_of
-            Returns the value of a task that is in no slice, or `Failed`.
-        first
-            What `as_they_come` has returned. It becomes the whole list.
+        A failed task has a `Failed` object in both lists. Results that arrived in one message
+        are unpickled together, and `value_of` is called with the index of each other task.
+        `first` has the leading values that `as_they_come` has already unpickled; that list is
+        extended in place.
         """
         values = first or []
         failures: list[Failed] = []

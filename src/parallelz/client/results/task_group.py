@@ -204,12 +204,10 @@ def noted_ends(places: Sequence[TaskRef]) -> Iterator[deque[int]]:
 class CallWhenDone:
     """Calls a function once, as soon as `is_done` returns True.
 
-    The thread that drives the connection calls it, or this thread if it is done already.
-
-    Parameters
-    ----------
-    pump
-        Also call the function when nothing can arrive any more by this pump. None: do not.
+    This implements the callbacks of results. `is_done` is checked at once, and then whenever a
+    task of the `submissions` ends, in the thread that receives the client's messages. If
+    `pump`, the client's message loop, is given, the function is also called when the connection
+    ends, so that nobody waits for ever.
     """
 
     def __init__(
@@ -240,7 +238,11 @@ class CallWhenDone:
             function()
 
     def give_up(self) -> None:
-        """Do not call the function any more."""
+        """Stop watching the tasks, so that their ends no longer trigger the callback.
+
+        The tasks themselves go on. This is for a waiter that has left, such as a cancelled
+        ``await``.
+        """
         for submission in self.submissions:
             submission.unwatch(self._check)
 

@@ -126,7 +126,11 @@ def _differs(old: _SetUp | None, new: _SetUp | None) -> bool:
 def _unknown_differences(
     connection: Connection, saved: SavedMap, function: object
 ) -> Iterator[str]:
-    """Name all that may differ from a map of release 0.2.0, which has no provenance."""
+    """Yield warnings for resubmitting a map that release 0.2.0 has saved.
+
+    Such a map has no digests of its code and initializers, so they cannot be compared with this
+    program's. The warnings say that the saved versions run, and not the present ones.
+    """
     name, reason = saved.about.function, "The map is too old to compare them"
     if function is None and named("__main__", name) is not None:
         yield (

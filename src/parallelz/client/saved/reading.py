@@ -54,7 +54,12 @@ class SavedTask(RecordedTask):
         return found is not None
 
     def fetch(self) -> None:
-        """Fetch the value, so that a broken connection does not count as the item's failure."""
+        """Download the data of this task's saved result now, before it is unpickled.
+
+        A broken connection then raises its error here. During the unpickling, it would be
+        mistaken for a failure of the item. Damaged data is ignored here, and fails the item
+        later.
+        """
         if (answer := self.answers[0]) is not None and answer.buffers:
             with contextlib.suppress(SerializationError):  # damage does count
                 answer.buffers[0]

@@ -115,7 +115,11 @@ def prepared(connection: Connection, fixed: Fixed, calls: Sequence[Call]) -> lis
 
 
 def check_readable(connection: Connection) -> None:
-    """Raise ValueError if other programs could not read the results of new tasks."""
+    """Raise ValueError if the workers are forks of this program, which rules out ``save_as``.
+
+    Their pickled results may refer to objects that they have inherited from this process, so no
+    other program could load them.
+    """
     if connection.definitions.heritage is not None:
         raise ValueError(
             "save_as needs results that other programs can read, and those of forked workers"
@@ -124,7 +128,11 @@ def check_readable(connection: Connection) -> None:
 
 
 def check_served(saved: SavedMap) -> None:
-    """Raise ClusterError if the controller cannot write the results of a map."""
+    """Raise ClusterError if a saved map's files are only on the client's computer.
+
+    The controller writes the results of such a map, so it cannot complete one whose files it
+    cannot reach. The message says where to copy them.
+    """
     if saved.ask is ask_here:
         raise ClusterError(
             f"the controller cannot save results of {saved.about.name!r}, because only this"

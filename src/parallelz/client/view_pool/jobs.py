@@ -96,12 +96,19 @@ class Jobs:
             self._news.put(None)
 
     def close(self) -> None:
-        """Release the engines when all jobs have finished."""
+        """Mark the pool as closed, and return at once; its unfinished calls go on.
+
+        The background thread releases the engines after the last of them has finished.
+        """
         self.is_closed = True
         self._news.put(None)
 
     def terminate(self) -> None:
-        """Abandon all jobs, and release the engines."""
+        """Ask the background thread to cancel all of the pool's calls and release its engines.
+
+        This returns at once; `join` waits for the release. Unfinished results then raise
+        ClusterError.
+        """
         self.is_terminated = True
         self.close()
 

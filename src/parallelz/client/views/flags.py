@@ -201,7 +201,11 @@ def check_attribute(view: Any, name: str, value: object) -> None:  # noqa: ANN40
 
 
 def change_flags(view: object, flags: Mapping[str, object]) -> Mapping[str, object]:
-    """Set options of a view, all or none; return its earlier attributes for `_restore`."""
+    """Set the options in `flags` on a view; if one is invalid, raise and change none.
+
+    Return a copy of the view's earlier ``__dict__``, with which `temp_flags` undoes the change
+    at the end of its block.
+    """
     kind: type = type(view)
     now = vars(view)
     before = now.copy()

@@ -344,7 +344,11 @@ class View(ABC):
         return prepared[0]
 
     def _set_up(self, function: Function) -> Function:
-        """Return a function with the initializer of the view's pool, if it has one."""
+        """Attach the initializer of the view's pool or executor to a function for submission.
+
+        Engines then run that initializer, if they have not yet, before they call the function.
+        If the view has no such initializer, return the function unchanged.
+        """
         if self._pool_steps is None:
             return function
         return for_pool(self._connection, self._pool_steps, function)
@@ -700,7 +704,11 @@ class View(ABC):
         label: str | None,
         seed: Seed | None,
     ) -> None:
-        """Check the arguments of a map. Call this first, because it needs their lengths."""
+        """Raise an error or warn if a map's inputs are invalid or differ in length.
+
+        Also warn if `label` or `seed` was probably meant for a parameter of `f`. Call this
+        before the sequences are wrapped in iterators, which would hide their lengths.
+        """
         check_sequences(method, sequences)
         check_lengths(sequences, strict=strict)
         if label is not None or seed is not None:

@@ -87,14 +87,11 @@ def connect(
 
 
 def connect_to_host(where: Sequence[Any], timeout_s: float, **unusable: object) -> Connection:
-    """Log in to a host, and connect to a cluster there.
+    """Log in to a host with SSH, and return a connection to the user's cluster there.
 
-    Parameters
-    ----------
-    where
-        The arguments of `Site.of`.
-    unusable
-        Arguments of `Client` that must be None.
+    This implements ``Client(host=...)``. `where` has the values of its arguments `host`,
+    `python`, `setup`, `profile`, `profile_dir` and `cluster_id`. `unusable` has those that
+    conflict with `host`, such as `sshserver`; raise ClusterError if one of them is not None.
     """
     # Imported here, because most programs do not need them.
     from parallelz.transport.login.relay import Relay

@@ -710,7 +710,11 @@ class Connection:
             return self.definitions.keep(definition)
 
     def _start(self, submission: Submission, definition: Definition) -> None:
-        """Give tasks their numbers, and expect their answers. The caller holds the lock."""
+        """Assign consecutive numbers to a submission's tasks, and record them as unfinished.
+
+        Also queue their pickled function, `definition`, unless the controller has it already.
+        The caller must hold the lock for submitting, and queues the tasks themselves.
+        """
         submission.first_number = self._registration.next_number
         self._registration.next_number += submission.count
         self.ledger.expect(submission)

@@ -156,7 +156,11 @@ class HeldResults:
             held.finalizer.atexit = False
 
     def _drop(self, key: str) -> None:
-        """Note that a result was deleted; any thread may call this at any moment."""
+        """Queue the release of a large result that the program no longer refers to.
+
+        The next `tick` tells the controller that this client no longer needs the data under
+        `key`. This takes no lock, because a finalizer may call it in any thread at any moment.
+        """
         self._dropped.append(key)
         self.pump.nudge()
 

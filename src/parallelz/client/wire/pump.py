@@ -236,7 +236,10 @@ class Pump:
             self._waker.wake()
 
     def nudge(self) -> None:
-        """Make waiting threads check again after a change that no message announces."""
+        """Wake the thread that polls the sockets, so that waiters recheck their conditions.
+
+        Call this after a change that no message announces, such as a newly queued warning.
+        """
         self._waker.wake()
 
     def wait(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
@@ -297,7 +300,11 @@ class Pump:
             self.join()
 
     def leave(self) -> None:
-        """Start to close, without informing waiting threads yet."""
+        """Ask the background thread to deliver the unsent tasks and disconnect; do not wait.
+
+        Unlike `close`, this does not yet make the threads that wait for results raise an error.
+        Use `join` to wait until the connection is closed.
+        """
         with self._lock:
             if not self._is_closing:
                 self._is_closing = True
@@ -305,7 +312,11 @@ class Pump:
                 self._turn.notify_all()
 
     def join(self, timeout_s: float | None = None) -> None:
-        """Wait until the pump is closed."""
+        """Wait until the background thread has ended, or for at most `timeout_s` seconds.
+
+        After `leave`, that thread ends once it has delivered the unsent tasks, or given that
+        up, and has closed the sockets.
+        """
         waits.join(self._background, timeout_s)
 
     def set_obstacle(self, reason: str) -> None:

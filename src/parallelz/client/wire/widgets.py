@@ -130,12 +130,10 @@ def is_open(comm_id: str) -> bool:
 
 
 class WidgetViews:
-    """The notebook's end of the widgets of one cluster.
+    """Mirrors the Jupyter widgets that tasks create on engines in this client's notebook.
 
-    Parameters
-    ----------
-    put
-        Sends a message to the controller.
+    Changes on an engine are passed on to the browser, and the user's input, such as a moved
+    slider, goes back to that engine. `put` sends a message to the controller.
     """
 
     def __init__(self, put: Callable[[Message], object]) -> None:

@@ -90,12 +90,10 @@ def is_one_line(text: str) -> bool:
 
 
 class HeadedWriter:
-    """Writes to the current `sys.stdout` and `sys.stderr`.
+    """Prints the output of tasks under labels, such as ``[stdout:0]``, that name the engine.
 
-    Parameters
-    ----------
-    has_headings
-        Whether to write something like ``[stdout:0]`` before the output of an engine.
+    A label is written only when the engine or the stream changes, and never if `has_headings`
+    is False. The text goes to the current `sys.stdout` and `sys.stderr`.
     """
 
     def __init__(self, *, has_headings: bool) -> None:
@@ -119,13 +117,10 @@ class HeadedWriter:
     def display(
         self, engines: object, place: object, display: Mapping[str, dict[str, object]]
     ) -> None:
-        """Show something that a task has displayed.
+        """Show a task's rich output, such as a figure or a table, under a label for `engines`.
 
-        Parameters
-        ----------
-        place
-            Notebooks replace what was shown with the same place. Elsewhere, only the first is
-            shown.
+        `place` is any key that identifies this output. If the same key comes again, a notebook
+        updates the earlier output in place, and a terminal ignores the new one.
         """
         bundle = display.get("data", {})
         if place not in self._handles:

@@ -139,7 +139,10 @@ class OutputEcho:
         self._displays_left = max(self._displays_left - len(displays), 0)
 
     def leave_out(self, task_id: TaskId, count: int) -> None:
-        """Record that the output of `count` tasks, one of them `task_id`, is not available."""
+        """Count `count` tasks whose output was discarded, for the note that `finish` prints.
+
+        `task_id` is one of them. The note may use it to show how to fetch a task's output.
+        """
         self._more_cut_count += count - (task_id not in self._cut)
         self._cut.setdefault(task_id, "stdout")
 

@@ -36,7 +36,9 @@ class _Task:
 class LiveEcho:
     """Shows the output of running tasks: whole lines and widgets at once, figures at the end.
 
-    `OutputEcho` describes the parameters.
+    With `has_headings`, a label such as ``[stdout:0]`` names the engine. `is_only_copy` says
+    that the user cannot fetch the output later. Text that several tasks print is then shown
+    each time, and nothing is cut if the output goes to a file or a pipe.
     """
 
     def __init__(self, *, has_headings: bool, is_only_copy: bool = False) -> None:

@@ -125,20 +125,13 @@ def pickling(
 ) -> tuple[T, OpenCall | None]:
     """Run ``dump(*args)``, which pickles a call, and collect the results among its arguments.
 
-    Return what `dump` returns, and the `OpenCall` that lists the tasks whose results the
-    controller must provide, or None if there are none.
+    Return what `dump` returns, and an `OpenCall` that lists the tasks whose results the
+    controller must provide later, or None if there are none.
 
-    Parameters
-    ----------
-    ledger
-        None: wait for all results among the arguments. A direct call passes its `OpenCall`.
-
-    Raises
-    ------
-    SerializationError
-        If something in it cannot be pickled.
-    Exception
-        If a result among the arguments has failed: its error.
+    `ledger` is the client's record of its tasks, or an `OpenCall` that a direct call has
+    prepared. If it is None, pickling instead waits for each `AsyncResult` and uses its value.
+    If such a result has failed, its error is raised. Anything that cannot be pickled raises
+    SerializationError.
     """
     before, _local.call = _local.call, OpenCall(None) if ledger is None else ledger
     try:

@@ -197,7 +197,11 @@ class Definitions:
         self.anew(())
 
     def reset_written(self) -> None:
-        """Let the next map start from the script's globals, whatever tasks did to them."""
+        """Make the next map start from the script's values of globals that tasks may change.
+
+        Engines keep their globals between tasks. Without this, a task of the next map could see
+        what a task of an earlier map has left in such a variable.
+        """
         with self._cache_lock:
             self._reset_count += 1
             self.variables.reset_written()

@@ -102,14 +102,13 @@ class Initializers:
     ) -> int:
         """Add an initializer or a persistent `push`, and return its number.
 
-        Parameters
-        ----------
-        keep
-            Returns a copy of a large definition that the user cannot change.
-        names
-            The names that the step pushes. None: it is an initializer.
-        skipped
-            The engines that do not run it.
+        Engines run it before their next task of this client or pool. `function` and `call` are
+        the pickled function and its arguments. `keep` copies a large pickle, so that the user's
+        later changes cannot affect it.
+
+        `names` are the variables that a push sets, or None for an initializer. `skipped` has
+        the ids of engines that must not run it. `origin` has an initializer as the user gave
+        it, for the keys of cached results.
         """
         body: Body | Part
         parts = tuple(map(keep, function.parts))

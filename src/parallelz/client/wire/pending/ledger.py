@@ -319,9 +319,11 @@ class Ledger:
             submission.show(number - submission.first_number, message)
 
     def number_from_0(self) -> None:
-        """Let errors count the present engines from 0; a new one gets the lowest free number.
+        """Renumber the present engines from 0, but only for their names in error messages.
 
-        This is for workers that the user never addresses, and whose cluster had earlier ones.
+        This is for workers that the user never addresses, and whose cluster had earlier ones:
+        the engines 8 and 9 appear as 0 and 1. An engine that joins later gets the lowest free
+        number. `shown_id` looks these numbers up.
         """
         self._shown_ids = {each: EngineId(number) for number, each in enumerate(self.engines)}
 

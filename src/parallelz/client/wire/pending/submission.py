@@ -242,7 +242,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return self
 
     def extend(self, count: int) -> None:
-        """Add tasks to a map whose items are still being pickled."""
+        """Append `count` unfinished tasks to this map.
+
+        A map is sent in parts while its later items are still being pickled, so it grows with
+        each part.
+        """
         assert self.several is not None
         self.pending_count += count
         self.several += [None] * count
@@ -420,7 +424,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return answer is not None and any(each is FREED for each in answer.buffers)
 
     def failed_inputs(self, index: int) -> list[Hold]:
-        """Return the results among the arguments of a task that have failed."""
+        """Return the failed tasks whose results were arguments of the task at `index`.
+
+        Such a failure keeps that task from running, and it then raises their error. Each `Hold`
+        identifies one failed task by its submission and its index.
+        """
         holds = (self.inputs or {}).get(index, ())
         answers = ((hold, hold.submission.answers[hold.index or 0]) for hold in holds)
         return [hold for hold, answer in answers if answer and answer.status != "ok"]
