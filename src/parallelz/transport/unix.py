@@ -48,7 +48,11 @@ def unix_socket_path(ipc_url: str) -> str:
 
 
 def is_ours(path: str) -> bool:
-    """Whether this user owns the directory of a socket, because no other one is let in."""
+    """Return whether the current user owns the directory that holds the socket `path`.
+
+    Only that user can connect to the controller's plain socket. If this returns False, the
+    caller connects through ZeroMQ instead.
+    """
     try:
         return access_of(Path(path).parent).is_ours
     except OSError:

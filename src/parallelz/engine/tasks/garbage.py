@@ -56,7 +56,11 @@ class Garbage:
 
 
 def free_garbage() -> None:
-    """Run the garbage collector, and give the freed memory back to the system."""
+    """Shrink this process by freeing the objects that nothing can reach any more.
+
+    Collecting is not enough, because the C allocator keeps freed memory for reuse. So this
+    also calls ``malloc_trim``, where available, to return that memory to the system.
+    """
     gc.collect()
     find_malloc_trim()(0)
 

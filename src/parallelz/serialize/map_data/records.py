@@ -121,11 +121,12 @@ class RecordReader:
         return Holder(kind, [*attributes, *filled], len(filled), fields)
 
     def held_by(self, value: object, is_whole: Callable[[object], bool]) -> Iterator[object]:
-        """Yield the values of an object's attributes, and those inside them, nearest first.
+        """Yield the objects inside a task's argument, to find data that many items share.
 
-        Only small containers, partials and ordinary objects are searched, and none for which
-        `is_whole` is true. There are fewer than `LENGTH_MAX` values, and none if `value` is
-        itself a tuple, list or dict.
+        The search is breadth-first, and stops after `LENGTH_MAX` objects, counting `value`. It
+        enters ordinary objects, partials and small containers, except those for which
+        `is_whole` returns True: the caller does not want these taken apart. If `value` itself
+        is a tuple, list or dict, nothing is yielded; the caller must unpack it.
         """
         waiting = [] if type(value) in (tuple, list, dict) else [value]
         for each in islice(waiting, LENGTH_MAX):  # it grows meanwhile

@@ -86,7 +86,10 @@ class Rows:
             self._columns = function.args[0]
 
     def forget(self) -> None:
-        """Free this worker's copies of the map's inputs and shared values."""
+        """Drop the unpickled inputs and shared values when the map's function is unloaded.
+
+        Their pickles remain, so a later task of the map can load them again.
+        """
         self._columns = self._source.columns
         vars(self).pop("_loader", None)
 

@@ -94,9 +94,11 @@ class ProgramCode:
 
     @cached_property
     def unreached_by_word(self) -> dict[str, list[FunctionType]]:
-        """For each name, the functions of modules that use it and that tasks do not call.
+        """Map a global's or attribute's name to the functions that use it outside of tasks.
 
-        That is judged from the tasks' code, so a task may still reach one through `getattr`.
+        These are the functions in the user's own modules that the tasks' code does not seem to
+        call. A task may still reach one through `getattr`, so callers look up a changed
+        variable here to learn whether it could matter anyway.
         """
         by_word = defaultdict(list)
         for function in self._unreached:

@@ -62,7 +62,7 @@ class SharedCounter:
         return os.lseek(self.file.fd, amount, os.SEEK_CUR)
 
     def set(self, number: int) -> None:
-        """Set the counter to this value."""
+        """Overwrite the count, for this process and all forks that share the counter."""
         os.lseek(self.file.fd, number, os.SEEK_SET)
 
 

@@ -94,7 +94,11 @@ class Site(NamedTuple):
 
     @property
     def environment(self) -> tuple[str, str] | None:
-        """The `python` and `setup`, if the user has chosen either."""
+        """How to start Python on the other host, or None if the user has not chosen that.
+
+        The pair is the interpreter's path and the shell commands to run before it. One of them
+        may be empty. With None, any existing login to that host can be reused.
+        """
         return (self.python, self.setup) if self.python or self.setup else None
 
     @property
