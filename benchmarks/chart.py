@@ -125,14 +125,11 @@ def _draw_graph_job(axes: Axes) -> None:
 
 
 def main() -> None:
-    has_loops = (RESULTS_DIR / "loops.json").exists()
-    mosaic, heights = ("AB;AC;DD", (2, 1, 2)) if has_loops else ("AB;AC", (2, 1))
-    figure = Figure(figsize=(10, 8.8 if has_loops else 5.6), layout="constrained")
-    panels = figure.subplot_mosaic(mosaic, width_ratios=(3, 2), height_ratios=heights)
-    if has_loops:
-        _draw(panels["D"], "Short maps in a loop", _maps_in_loops(), digits=1)
-        panels["D"].margins(x=0.6)  # room for the legend
-        panels["D"].legend(loc="upper right", fontsize=8, frameon=False)
+    figure = Figure(figsize=(10, 8.8), layout="constrained")
+    panels = figure.subplot_mosaic("AB;AC;DD", width_ratios=(3, 2), height_ratios=(2, 1, 2))
+    _draw(panels["D"], "Short maps in a loop", _maps_in_loops(), digits=1)
+    panels["D"].margins(x=0.6)  # room for the legend
+    panels["D"].legend(loc="upper right", fontsize=8, frameon=False)
     left, right = panels["A"], panels["B"]
     _draw_graph_job(panels["C"])
     _draw(left, "A whole script, from start to exit", _whole_scripts(), digits=1)

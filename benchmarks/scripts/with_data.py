@@ -101,7 +101,7 @@ JOBS = {
     "groups": (groups, "4,000 groups of a table"),
     "pairs": (pairs, "all pairs of 200 series"),
     "repeated": (repeated_graph, "one graph in 1,200 items"),
-    "graph": (bound_graph, "that graph in a `partial`"),
+    "graph": (bound_graph, "a graph in a `partial`"),
     "dictionary": (bound_dictionary, "200,000 words in a `partial`"),
 }
 SYSTEMS = {

@@ -1,6 +1,5 @@
 """The chart and the tables behind it show what the result files contain."""
 
-import pytest
 from benchmarks import again, chart, loops, whole
 
 PAGE = (chart.RESULTS_DIR.parent / "README.md").read_text("utf-8")
@@ -21,8 +20,6 @@ def test_the_page_has_the_recorded_times_of_whole_scripts():
 
 
 def test_the_page_has_the_recorded_times_of_maps_in_loops():
-    if not (chart.RESULTS_DIR / "loops.json").exists():
-        pytest.skip("none are recorded")
     assert loops.render(chart.recorded("loops")) in PAGE
 
 
