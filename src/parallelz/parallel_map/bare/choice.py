@@ -56,8 +56,9 @@ def why_not_bare(destination: Destination) -> str:
         return "bare forks are switched off"
     if reason := _lack_of_files(destination.options["n"]):
         return reason
-    # Tasks return tables of polars, and one crashes. Unpickling has started polars' threads by
-    # then, so the program could no longer fork a new worker. A supervisor can.
+    # Tasks return arrays of JAX, and one crashes. Unpickling has started JAX's threads by then,
+    # so the program could no longer fork a new worker. A supervisor can. The other libraries
+    # also hang in a fork once they run threads.
     if call.return_exceptions and (found := sys.modules.keys() & _THREADED_LIBRARIES):
         return f"{min(found)} may start threads before a crashed worker is replaced"
     if words := _CLUSTER_WORDS.intersection(_words_in(call.f)):

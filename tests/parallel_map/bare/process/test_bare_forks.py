@@ -324,3 +324,16 @@ def test_queues_that_tasks_make_or_read_get_no_warning(tmp_path):
         parallelz.map(borrow, range(2), progress=False)
     """
     assert run(tmp_path, script).stderr == ""
+
+
+def test_a_map_that_may_replace_workers_takes_the_cluster_beside_jax(tmp_path):
+    """An empty module is a fake of JAX, whose arrays start threads when they are unpickled."""
+    script = """
+        import os, jax
+        for goes_on in (False, True):
+            (parent,) = parallelz.map(
+                lambda _: os.getppid(), [0], return_exceptions=goes_on, progress=False
+            )
+            print(parent == os.getpid())
+    """
+    assert run(tmp_path, script, jax="").stdout == "True\nFalse\n"
