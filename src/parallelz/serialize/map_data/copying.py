@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, loaded_with
-from parallelz.serialize.map_data.records import RecordReader
+from parallelz.serialize.map_data.records import FieldReader
 from parallelz.serialize.payload import PLAIN, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.dataframes import copy_of_table, is_plain_table
@@ -57,7 +57,7 @@ class Copier:
     """Copies the arguments of one map's tasks, and caches what it learns of their classes."""
 
     def __init__(self) -> None:
-        self._records = RecordReader()
+        self._records = FieldReader()
         self._file, self._buffers = io.BytesIO(), list[pickle.PickleBuffer]()
 
     def copy(self, rows: list[Row]) -> list[Row]:

@@ -87,7 +87,7 @@ class Holder:
         return made
 
 
-class RecordReader:
+class FieldReader:
     """Splits small containers, partials and ordinary objects into their values.
 
     It looks at each class only once, so do not keep it beyond one map.

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from parallelz.options.values import size_text
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.map_data.copying import Row
-from parallelz.serialize.map_data.records import RecordReader
+from parallelz.serialize.map_data.records import FieldReader
 from parallelz.serialize.mutable_members import Members, by_id
 from parallelz.serialize.payload import PLAIN, arguments_in
 
@@ -41,7 +41,7 @@ def repeated_bytes(rows: Sequence[Row]) -> int:
 
 
 def _values_in(row: Row) -> Members:
-    arguments, reader = [*arguments_in((PLAIN, row, {}))], RecordReader()
+    arguments, reader = [*arguments_in((PLAIN, row, {}))], FieldReader()
     held = [k for each in arguments for k in reader.held_by(each, lambda _: False)]
     return by_id([*arguments, *held])
 

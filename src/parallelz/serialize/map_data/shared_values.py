@@ -24,8 +24,8 @@ from parallelz.serialize.item_pickler import SMALL_BYTES_MAX
 from parallelz.serialize.map_data.copying import Row, is_plain, plain_copy
 from parallelz.serialize.map_data.records import (
     LENGTH_MAX,
+    FieldReader,
     Holder,
-    RecordReader,
     fields_of,
     is_container,
 )
@@ -106,7 +106,7 @@ def repeated_in_records(columns: Iterable[object], count_min: int) -> list[Membe
 
 
 def _repeated_by_depth(level: list[object], count_min: int) -> list[Members]:
-    reader = RecordReader()
+    reader = FieldReader()
     length_max = LENGTH_MAX * len(level)
     found = [_repeated(level, count_min)]
     while level and len(found) <= DEPTH_MAX:
@@ -172,7 +172,7 @@ def with_placeholders(
     """
     if not depth:
         return [replaced(row, lambda k: placeholders.get(id(k), k), records) for row in rows]
-    reader = RecordReader()
+    reader = FieldReader()
 
     def stand_in(value: object, depth: int) -> object:
         if id(value) in placeholders:

@@ -162,7 +162,9 @@ class ModuleState:
                     for key in {*each.value} - {*old} if ITEM in each.node.tables else ():
                         places.write(each.node.value, (ITEM, key), places.Absent)
         for node in [*snapshots.nodes.values()]:
-            if type(node.value) is CACHED and (labels is None or _names(node.value, labels)):
+            if type(node.value) is CACHED and (
+                labels is None or _may_depend_on(node.value, labels)
+            ):
                 node.value.cache_clear()
         self._left = {}
         # The other caches still stem from the other settings.
@@ -314,7 +316,7 @@ class ModuleState:
             self.tell_client(self.objection)
 
 
-def _names(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - its class is private
+def _may_depend_on(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - a private class
     """Return whether the entries of a `functools.cache` may depend on these variables.
 
     `memoized` is the cached function, and `labels` names the settings that have changed, such

@@ -53,7 +53,7 @@ from parallelz.serialize.functions.definitions import (
 from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX
 from parallelz.serialize.functions.loans import RATIO_MIN, Offer
 from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.map_data.records import RecordReader
+from parallelz.serialize.map_data.records import FieldReader
 from parallelz.serialize.map_data.shared_values import repeated_in_records
 from parallelz.serialize.mutable_members import Members, by_id, of_classes, overlap
 from parallelz.serialize.namespace.variables import COPY
@@ -355,8 +355,8 @@ class CallPickler:
                     yield each
 
     @cached_property
-    def _reader(self) -> RecordReader:
-        return RecordReader()
+    def _reader(self) -> FieldReader:
+        return FieldReader()
 
     def _repeated_in_map(self) -> set[int]:
         arguments = [_arguments_of(call) for call in self._calls]

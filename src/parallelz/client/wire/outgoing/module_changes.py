@@ -75,7 +75,9 @@ class ModuleChanges:
         current = snapshots.current()
         # A package that is too large to ship has snapshots, too.
         self._snapshots = {name: current[name] for name in current if name in sources}
-        self._is_lazy = any(type(each) not in (list, tuple, range) for each in sequences)
+        self._has_unseen_items = any(
+            type(each) not in (list, tuple, range) for each in sequences
+        )
         self._readings: Readings = {}
         self._patch = Patch({}, {}, {}, {}, [], [], [])
         self._parts: list[Definition] = []
@@ -142,7 +144,7 @@ class ModuleChanges:
 
     @cached_property
     def _reached(self) -> Reached:
-        rows = [] if self._is_lazy else some_rows_of(self._sequences)  # type: ignore[arg-type]
+        rows = [] if self._has_unseen_items else some_rows_of(self._sequences)  # type: ignore[arg-type]
         try:
             others = self._of_new_kinds(objects_in(self._sequences))
             return Reached([self._function, *chain(*rows), *others])
@@ -318,7 +320,7 @@ class ModuleChanges:
         """
         if self.is_read(change):
             return True
-        return self._is_lazy and change.names[-1] in self._program.unreached_by_word
+        return self._has_unseen_items and change.names[-1] in self._program.unreached_by_word
 
     def _warn_later(self, change: Change, reason: str) -> None:
         # Workers have it anyway if their import makes it, or if the module goes by value.
