@@ -31,7 +31,11 @@ FUNCTIONS_COUNT_MAX = 3
 
 
 def client_text(connection: Connection) -> str:
-    """Return how many engines there are, and which tasks of this client are unfinished."""
+    """Return the summary in a client's repr: its engine count and its unfinished tasks.
+
+    An example is "4 engines, 2 unfinished tasks: 2 of fit". If the connection is closed or
+    broken, the text says that instead. It never asks the controller, so a repr cannot hang.
+    """
     if connection.is_closed:
         return "closed"
     if connection.pump.obstacle:
@@ -54,7 +58,11 @@ def client_html(connection: Connection, dashboard_html: str = "") -> str:
 
 
 def show_link(title: str, path: str | os.PathLike[str]) -> None:
-    """Display a link to a file that was written. Only notebooks do so."""
+    """In a notebook, display a link to the file at `path`, after the text `title`.
+
+    The user can then open a report that was just written with one click. Outside notebooks,
+    this does nothing.
+    """
     if is_notebook():
         name = os.path.expanduser(path)
         try:
@@ -69,7 +77,11 @@ def show_link(title: str, path: str | os.PathLike[str]) -> None:
 def view_text(
     kind: str, targets: int | str | Sequence[int] | None, options: Mapping[str, object]
 ) -> str:
-    """Return one line that says which engines a view uses."""
+    """Return the repr of a view, which names its engines: ``<DirectView [0,1]>``.
+
+    `kind` is the name of its class. A long list of `targets` is shortened. Of the `options`,
+    only labels and resources are shown, because they restrict the engines.
+    """
     needs = _needs_text(options)
     if targets is None:
         return f"<{kind} engines{needs}>" if needs else f"<{kind} all engines>"
@@ -78,7 +90,11 @@ def view_text(
 
 
 def _needs_text(options: Mapping[str, object]) -> str:
-    """Return " with " and the options that restrict a view to some engines, or ""."""
+    """Return the part of a view's repr that names the labels and resources it requires.
+
+    An example is " with resources={'gpu': 1.0}". Without it, the view would seem to use all of
+    its engines. Return "" if `options` has neither.
+    """
     names = [name for name in ("labels", "resources") if options.get(name)]
     shown = ", ".join(f"{name}={_option_text(options[name])}" for name in names)
     return f" with {shown}" if shown else ""
@@ -94,7 +110,11 @@ def view_html(
     targets: int | str | Sequence[int] | None,
     options: Mapping[str, object],
 ) -> str:
-    """Return the options of a view, and a table of its engines, including those that left."""
+    """Return the HTML that a notebook shows for a view: its options and its engines.
+
+    `kind` is the name of the view's class, and `targets` selects the engines. The table also
+    has those that have left, with the reason.
+    """
     ledger, engine_ids = connection.ledger, listed(connection, targets)
     text = f"of {counted(len(engine_ids), 'engine')}"
     if _needs_text(options):
@@ -128,7 +148,11 @@ def _engine_rows(ledger: Ledger, engine_ids: Sequence[EngineId]) -> list[dict[st
 
 
 def _unfinished_by_engine(ledger: Ledger) -> Counter[EngineId]:
-    """Count the unfinished direct tasks; only the controller knows where others run."""
+    """Count this client's unfinished direct tasks per engine, for a notebook's table.
+
+    `ledger` is the client's record of the results that it awaits. Balanced tasks are left out,
+    because only the controller knows where they run.
+    """
     counts: Counter[EngineId] = Counter()
     for submission in ledger.live() if ledger.awaited else ():
         if submission.pending_count and submission.engine_ids is not None:
@@ -138,7 +162,11 @@ def _unfinished_by_engine(ledger: Ledger) -> Counter[EngineId]:
 
 
 def _functions(ledger: Ledger) -> str:
-    """Return which functions the unfinished tasks call, the most frequent ones first."""
+    """Return the functions of the unfinished tasks, as in ": 5 of fit, 2 of load".
+
+    This ends a client's repr, so that the user sees what is still running. Only the few most
+    frequent functions are named. Return "" if no task is unfinished.
+    """
     counts: Counter[str] = Counter()
     for submission in ledger.live():
         if submission.pending_count:
@@ -149,7 +177,11 @@ def _functions(ledger: Ledger) -> str:
 
 
 def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, int]) -> str:
-    """Return a message on the clusters still running, given their engine counts by id."""
+    """Return the notice that earlier clusters keep running while another one starts.
+
+    The user may have forgotten them, so the text has the call that stops each. `running` has
+    their numbers of engines by cluster id, and `new_id` is the id of the cluster that starts.
+    """
     ordinal = "a second" if len(running) == 1 else "another"
     lines = [f"Starting {ordinal} cluster, with the id {new_id!r}."]
     for cluster_id, engine_count in running.items():
@@ -163,7 +195,11 @@ def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, 
 
 
 def live_table(connection: Connection, fallback: object) -> object:
-    """Return the table of `Client.widget`, or `fallback` without anywidget."""
+    """Return a notebook widget with a table that updates itself, for `Client.widget`.
+
+    It needs the optional package anywidget. Without that, warn and return `fallback`, which the
+    notebook shows as a static table.
+    """
     connection.check_open()
     try:
         from parallelz.client.live_table import LiveTable

@@ -44,7 +44,11 @@ _PLACE = re.compile(r"# (?:ms|s|min|h)\b|it is next|# others? (?:is|are) before 
 
 
 class Reasons(list[str]):
-    """What `Client.why` returns: a sentence per task. In print, similar tasks share one."""
+    """The list that `Client.why` returns: for each task, a sentence on its state.
+
+    Each says what the task waits for, or how it has ended. When the list is printed, similar
+    sentences are merged into one line with a count, so that a large map stays readable.
+    """
 
     def __init__(self, task_ids: Sequence[TaskId], sentences: Iterable[str]) -> None:
         super().__init__(sentences)
@@ -86,7 +90,11 @@ class StoryText(str):
     line: StoryLine
 
     def __new__(cls, line: StoryLine) -> Self:
-        """Create the text from its parts."""
+        """Format one event of a task's life as a string that says when and what happened.
+
+        The string keeps `line` as an attribute, so that programs can read the parts without
+        parsing the text.
+        """
         when = _ago(line.ago_s) if line.ago_s else "now"
         made = super().__new__(cls, f"{when:>12}: {step_text(line)}")
         made.line = line
@@ -94,7 +102,11 @@ class StoryText(str):
 
 
 class Story(list[StoryText]):
-    """The events in the life of a task, in order. Each is printed on its own line."""
+    """The timeline of one task that `Client.story` returns, as a list of events in order.
+
+    It helps a user to find out what happened to a task, such as where it ran and why it was
+    retried. Each event is printed on its own line.
+    """
 
     def __init__(self, task_id: str, lines: Iterable[StoryLine]) -> None:
         super().__init__(map(StoryText, lines))
@@ -110,7 +122,11 @@ class Story(list[StoryText]):
 
 
 def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
-    """Return the timeline of what has happened to a task, or a list for several tasks."""
+    """Return the timeline of what has happened to a task, or a list for several tasks.
+
+    This implements `Client.story`, with which users debug tasks. The controller knows the steps
+    of recent tasks; older ones get a rough timeline from the history.
+    """
     task_ids = ids_of(connection, jobs)
     lines = ask_state(connection, list[list[StoryLine]], "story", task_ids)
     untold = [task_ids[place] for place, steps in enumerate(lines) if not steps]
@@ -125,12 +141,20 @@ def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
 
 
 def _has_ended_there(steps: list[StoryLine]) -> bool:
-    """Return whether the steps of a task's timeline show that it has ended on an engine."""
+    """Return whether the last step of a task's timeline is its end on an engine.
+
+    Only such a task may have run, so only for it is the duration looked up, to add the step for
+    its start.
+    """
     return len(steps) > 1 and (steps[-1].start, steps[-1].finish) == ("placed", "ended")
 
 
 def _durations(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, float]:
-    """Return how long finished tasks ran, if they did. The controller does not keep that."""
+    """Return how many seconds each of these finished tasks ran, by task id.
+
+    The controller does not keep that, so it comes from this client's results or the history. A
+    task's timeline needs it to show the start. Tasks that never started are left out.
+    """
     times: dict[TaskId, tuple[Any, Any]] = {}
     for task_id in task_ids:
         place = connection.ledger.find(task_id)
@@ -144,7 +168,8 @@ def _durations(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, f
 def _with_start(steps: list[StoryLine], ran_s: float | None) -> list[StoryLine]:
     """Return a finished task's timeline with a step for its start, `ran_s` before its end.
 
-    If `ran_s` is None, return the steps unchanged.
+    The controller's steps only show when the task was sent to an engine, where it may have
+    waited. If `ran_s`, its duration in seconds, is None, return the steps unchanged.
     """
     if ran_s is None:
         return steps
@@ -177,7 +202,11 @@ def _outlines(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, li
 def _submission_times(
     connection: Connection, task_ids: Iterable[TaskId]
 ) -> dict[TaskId, float]:
-    """Return when the tasks that this client awaits were submitted."""
+    """Return the submission time of each of these tasks that this client still awaits.
+
+    Finished tasks and those of other clients are left out. This lets `story` and `why` describe
+    tasks that have not reached the controller yet.
+    """
     found = ((task_id, connection.ledger.find(task_id)) for task_id in task_ids)
     return {
         task_id: place[0].submitted_s
@@ -231,7 +260,12 @@ def _why_by_controller(connection: Connection, task_ids: list[TaskId]) -> dict[T
 
 
 def _why_not_there(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, str]:
-    """Return why tasks that this client awaits have not reached the controller."""
+    """Return a sentence for each of this client's tasks that the controller lacks so far.
+
+    It says that the task is on its way, or why backpressure holds it in the client.
+    `Client.why` uses this for tasks that the controller does not know. Tasks that this client
+    does not await are left out.
+    """
     now_s = time.time()
     told = {
         task_id: f"{task_id} was submitted {_ago(now_s - time_s)}, and is on its way to the"
@@ -302,7 +336,11 @@ def _how_it_ended(record: Record) -> str:
 
 
 def _outline(record: Record) -> list[StoryLine]:
-    """Return a task's timeline of submission, start and end, from its history record."""
+    """Return a task's timeline of submission, start and end, from its history record.
+
+    `Client.story` shows this rough version for an older task, whose detailed steps the
+    controller has forgotten.
+    """
     now_s, engine_id = time.time(), record["engine_id"]
     retries = f"after {record['retries']} retries" if record["retries"] else ""
     steps = [

@@ -77,7 +77,11 @@ _INTERNAL_NAMES = {"barrier", "connection", "map_parts", "marked", "spin", "trac
 
 
 class _Missing(NamedTuple):
-    """An attribute that does not exist, and whose error says what to use instead."""
+    """A descriptor that raises an AttributeError with advice on what to use instead.
+
+    It stands under a name that users of other libraries try first. For example, ``view.submit``
+    points to `apply_async`.
+    """
 
     name: str
     advice: str
@@ -88,9 +92,11 @@ class _Missing(NamedTuple):
 
 
 def explaining(advice: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
-    """Return a class decorator that gives advice on these missing attributes.
+    """Return a class decorator that adds advice to the errors for some missing attributes.
 
-    It does not use `__getattr__`, which would slow down every attribute of the class.
+    `advice` maps names that users know from other libraries, such as "submit", to what they
+    should use instead. It does not use `__getattr__`, which would slow down every attribute of
+    the class.
     """
 
     def decorate(cls: type[T]) -> type[T]:
@@ -103,7 +109,11 @@ def explaining(advice: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
 
 
 def _real_names(self: object) -> list[str]:
-    """Return the attributes for Tab: neither the missing ones, nor those for our own use."""
+    """Return the attribute names for ``dir()``, and so for tab completion.
+
+    This hides internal names, and placeholders that only raise an AttributeError with advice,
+    so that users are not offered names that they should not use.
+    """
     declared = {k: v for base in type(self).__mro__[::-1] for k, v in vars(base).items()}
     names = {*object.__dir__(self)} - _INTERNAL_NAMES
     return [name for name in names if type(declared.get(name)) is not _Missing]

@@ -24,7 +24,10 @@ NEW_TASKS_S = 1.0
 
 
 class HasTasks(Protocol):
-    """Anything that names tasks by `msg_ids`, such as a result or an executor's future."""
+    """The type of objects that list task ids in `msg_ids`, such as results and futures.
+
+    Methods such as `Client.wait` and `Client.cancel` accept such an object in place of the ids.
+    """
 
     @property
     def msg_ids(self) -> Sequence[str]:
@@ -37,7 +40,11 @@ Awaited = Jobs | Future[Any] | Iterable["SupportsIndex | Named | Future[Any]"]
 
 
 def named_tasks(value: object) -> list[TaskId] | None:
-    """Return the task ids for an id or a result, or None if this is neither."""
+    """Return the task ids that a string or an object with `msg_ids` stands for.
+
+    Users may name tasks by an id or by a result object. Return None for anything else, so that
+    the caller can try it as an index or a collection.
+    """
     if isinstance(value, str):
         return [TaskId(value)]
     ids = getattr(value, "msg_ids", None)
@@ -47,15 +54,16 @@ def named_tasks(value: object) -> list[TaskId] | None:
 def ids_of(
     connection: Connection, jobs: Awaited, futures: list[Future[Any]] | None = None
 ) -> list[TaskId]:
-    """Return the ids of tasks.
+    """Convert any way in which a user may name tasks to a flat list of task ids.
 
     Parameters
     ----------
     jobs
         An id, an index of `Client.history`, an AsyncResult, a future of an executor, or a
-        collection of these. None: all unfinished tasks.
+        collection of these. None means all unfinished tasks of this client.
     futures
-        Gets the unfinished futures that are no tasks. None: these are refused.
+        Unfinished futures that are not tasks are appended to this list, so that the caller can
+        wait for them separately. If it is None, such futures raise TypeError.
     """
     if jobs is None:
         return sorted(connection.ledger.outstanding())
@@ -102,7 +110,11 @@ def ids_to_end(connection: Connection, jobs: Jobs) -> list[TaskId]:
 
 
 def removed_count(history: list[TaskId], kept: Iterable[str]) -> int:
-    """Return how many of the oldest ids an assignment to `history` removes."""
+    """Return how many of the oldest task ids the assignment ``history = kept`` removes.
+
+    A client or view stores only where its history starts, so users can only trim its beginning,
+    as with ``rc.history = []``. Raise ValueError if `kept` is not the end of `history`.
+    """
     newest = list(kept)
     count = len(history) - len(newest)
     if history[count:] != newest:
@@ -113,7 +125,11 @@ def removed_count(history: list[TaskId], kept: Iterable[str]) -> int:
 
 
 def is_one(jobs: object, task_ids: Sequence[TaskId]) -> bool:
-    """Return whether `jobs` is a single task and not a collection."""
+    """Return whether the user's argument `jobs` names a single task and not a collection.
+
+    The caller then returns one answer instead of a list. `task_ids` are the ids that `jobs`
+    stands for. A list counts as a collection even if it has only one task.
+    """
     if named_tasks(jobs) is not None:
         return len(task_ids) == 1
     return integer_of(jobs) is not None
@@ -149,7 +165,12 @@ def cancel(connection: Connection, jobs: Jobs, grace_s: float) -> None:
 
 
 def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
-    """Wait until tasks have ended; return whether all have. See `Client.wait`."""
+    """Block until the tasks in `jobs` have ended; return False if `timeout` expires first.
+
+    This implements `Client.wait`. `jobs` may also name tasks of other clients, and futures.
+    None means all unfinished tasks of this client. A failed task counts as ended, and raises
+    nothing here.
+    """
     until_s = deadline_of(limit_of(timeout))
     numbers: list[int] = []
     others: list[TaskId] = []
@@ -176,7 +197,11 @@ def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
 def _wait_for_others(
     connection: Connection, task_ids: list[TaskId], until_s: float | None
 ) -> bool:
-    """Query the history until these tasks have ended; return whether they ended in time."""
+    """Wait for tasks of other clients; return whether they ended by the deadline `until_s`.
+
+    Their results are not sent to this client, so this polls the cluster's history. Raise
+    KeyError if a task is still unknown there after a short time.
+    """
     from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
 
     known_by_s = time.monotonic() + NEW_TASKS_S

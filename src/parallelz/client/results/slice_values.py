@@ -43,7 +43,11 @@ class SliceValues:
 
     @property
     def has_loaded(self) -> bool:
-        """Whether any slice has been unpickled."""
+        """Whether any slice, a range of results from one message, has been unpickled.
+
+        If so, the program may have changed those values, so they may differ from what the tasks
+        returned.
+        """
         return bool(self._values)
 
     def around(self, index: int) -> tuple[int, list[object]] | None:
@@ -85,7 +89,8 @@ class SliceValues:
     def starting_at(self, index: int) -> list[object] | None:
         """Return the values of the tasks that arrived together, if `index` is the first one.
 
-        Otherwise return None.
+        Otherwise return None, and the caller reads that task on its own. This lets a loop over
+        a map's results take a whole message of them in one step.
         """
         found = self.around(index)
         return found[1] if found is not None and found[0] == index else None

@@ -49,7 +49,11 @@ RANKS_NOTE = (
 
 
 def limit_of(timeout: float | None) -> float | None:
-    """Return how many seconds to wait; None, also for a negative number: no limit."""
+    """Convert a user's `timeout` to the seconds to wait, or to None for no limit.
+
+    Users may ask for no limit with None or with a negative number; the code that waits only has
+    to handle None. Raise ValueError for NaN, which would never expire.
+    """
     if timeout is None or timeout < 0:
         return None
     if math.isnan(timeout):  # no time would ever be later
@@ -58,12 +62,19 @@ def limit_of(timeout: float | None) -> float | None:
 
 
 def deadline_of(timeout_s: float | None) -> float | None:
-    """Return the monotonic time at which a time-out ends; None: never."""
+    """Return the `time.monotonic` time at which a timeout expires; None means never.
+
+    Several waits in a row can share this deadline through `time_left`, so that together they
+    take no longer than `timeout_s`.
+    """
     return None if timeout_s is None else time.monotonic() + timeout_s
 
 
 def time_left(until_s: float | None) -> float | None:
-    """Return the seconds until a monotonic deadline, at least 0; None without a deadline."""
+    """Return the seconds until a monotonic deadline, at least 0; None without a deadline.
+
+    This is the timeout for the next of several waits that share the deadline `until_s`.
+    """
     return None if until_s is None else max(until_s - time.monotonic(), 0.0)
 
 
@@ -90,12 +101,21 @@ class _Places(Sequence[TaskRef]):
 
 
 def submissions_of(places: Iterable[TaskRef]) -> list[Submission]:
-    """Return the submissions that the tasks belong to, each once and in order."""
+    """Return the submissions that the tasks belong to, each once and in order.
+
+    A submission is one call such as `map_async`, and `places` has a pair
+    ``(submission, index)`` for each task. Callbacks for the ends of tasks are registered per
+    submission, so a waiter needs this list.
+    """
     return list(dict.fromkeys(submission for submission, _ in places))
 
 
 def has_failed(place: TaskRef) -> bool:
-    """Return whether a task has ended with anything but a result."""
+    """Return whether a task has ended without a result, as after an error or an abort.
+
+    `place` is the task's submission and its index there. An unfinished task has not failed.
+    This looks only at the status, so failures can be found without unpickling anything.
+    """
     submission, index = place
     answer = submission.answers[index]
     return answer is not None and answer.status != "ok"
@@ -111,19 +131,31 @@ def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> b
 
 
 def was_aborted(place: TaskRef) -> bool:
-    """Return whether a task was aborted or cancelled."""
+    """Return whether a task was aborted or cancelled, as opposed to failing by itself.
+
+    `place` is the task's submission and its index there. For such a task, an executor raises
+    CancelledError instead of the task's error.
+    """
     submission, index = place
     answer = submission.answers[index]
     return answer is not None and answer.status == "aborted"
 
 
 def pending_of(places: Iterable[TaskRef]) -> list[TaskRef]:
-    """Return the tasks that have not ended."""
+    """Return those of the tasks whose outcome has not reached this client yet.
+
+    Each task is a pair of its submission and its index there. These are the tasks that a result
+    still waits for, and that can still be cancelled.
+    """
     return [place for place in places if place[0].is_pending(place[1])]
 
 
 def pending_ids(places: Iterable[TaskRef]) -> list[TaskId]:
-    """Return the ids of the tasks that have not ended."""
+    """Return the ids of the unfinished tasks, so that the controller can abort them.
+
+    `places` has a pair of a submission and an index for each task. The controller knows tasks
+    only by their ids.
+    """
     return [submission.task_id(index) for submission, index in pending_of(places)]
 
 
@@ -136,7 +168,12 @@ def pending_spans(places: Iterable[TaskRef]) -> list[TaskSpan]:
 
 
 def by_engine(metadata: Iterable[Mapping[str, Any]], values: list[Any]) -> dict[int, Any]:
-    """Return the values of tasks by the ids of their engines, which must all differ."""
+    """Return a dict that maps the id of each task's engine to the task's value.
+
+    This implements `AsyncResult.get_dict`. `metadata` and `values` have one entry per task.
+    Raise ValueError if an engine ran several of the tasks, because one value would hide the
+    others.
+    """
     engine_ids = [each["engine_id"] for each in metadata]
     for engine_id, count in Counter(engine_ids).most_common(1):
         if count > 1:
@@ -145,7 +182,11 @@ def by_engine(metadata: Iterable[Mapping[str, Any]], values: list[Any]) -> dict[
 
 
 def not_ready(pending_count: int, count: int) -> TimeoutError:
-    """Return the error for a value that was requested before all of `count` tasks had ended."""
+    """Return the TimeoutError for a result that was read before its tasks had ended.
+
+    `pending_count` of its `count` tasks are unfinished. The message tells the user that a
+    timeout does not stop them, and how to cancel them.
+    """
     if count == 1:
         text = "The task continues; wait for it, or end it with cancel()."
     else:
@@ -163,7 +204,11 @@ def watching(
     *,
     is_live: bool = False,
 ) -> Iterator[None]:
-    """Call `note` with each task that ends in the block; if `is_live`, also when it prints."""
+    """Call ``note(submission, index)`` for each task that ends during a ``with`` block.
+
+    This lets a waiter react to the tasks of these `submissions` without polling. If `is_live`,
+    `note` is also called when a task prints, so that its output can be shown while it runs.
+    """
     watchers = [(each, partial(note, each)) for each in submissions]
     try:
         for each, watcher in watchers:
@@ -248,7 +293,11 @@ class CallWhenDone:
 
 
 def settle(future: Future[Any], get: Callable[[], object]) -> None:
-    """Set a future to what `get` returns or raises."""
+    """Complete a future with the value that `get` returns, or the error that it raises.
+
+    This passes the outcome of a finished `AsyncResult` on to a `concurrent.futures.Future`, for
+    code that waits for standard futures.
+    """
     try:
         future.set_result(get())
     except Exception as error:  # noqa: BLE001 - may be of any class of the user
@@ -261,7 +310,12 @@ def cancel(
     grace_s: float,
     is_ready: Callable[[], bool],
 ) -> bool:
-    """Cancel tasks; return False if they ended with results before the order arrived."""
+    """Ask the controller to stop a result's unfinished tasks, and wait for its answer.
+
+    This implements `AsyncResult.cancel`. Return False if it came too late: all tasks have
+    ended, which `is_ready` tells, and none by this request. `grace_s` is how long an
+    interrupted task may take to end before it is stopped by force.
+    """
     were_pending = [submission.is_pending(index) for submission, index in places]
     spans = pending_spans(places)
     connection.answer_to(lambda number: CancelTasks(number, spans, grace_s))
@@ -283,7 +337,11 @@ def cancel_soon(
 
 
 def note_cancellation(error: BaseException) -> None:
-    """Note on an error that its tasks were cancelled, in place of `CONTINUING_NOTE`."""
+    """Add a note to an exception that says that the tasks of the call were cancelled.
+
+    A blocking call cancels its tasks when it is interrupted, as by Ctrl-C, and the traceback
+    should say so. Any `CONTINUING_NOTE`, which says that the tasks keep running, is removed.
+    """
     notes = [note for note in getattr(error, "__notes__", ()) if note != CONTINUING_NOTE]
     error.__notes__ = [*notes, CANCELLED_NOTE]
 
@@ -334,7 +392,11 @@ def first_ended(
 
 
 def is_on_ranks(connection: Connection, submission: Submission | None) -> bool:
-    """Return whether these are direct tasks on the ranks of an MPI program."""
+    """Return whether a submission's tasks were sent to engines that are MPI ranks.
+
+    If one rank fails, the others may wait for it forever. So the caller must report such an
+    error without waiting for all tasks. Balanced tasks never count.
+    """
     engine_ids = None if submission is None else submission.engine_ids
     first = connection.ledger.engines.get(engine_ids[0]) if engine_ids else None
     return first is not None and bool(first.peer.mpi_program)

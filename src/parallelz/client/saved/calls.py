@@ -30,7 +30,11 @@ _decode_definition = msgspec.msgpack.Decoder(tuple[_Data, str, list[Digest]]).de
 
 
 def records_of(tasks: Sequence[PreparedTask]) -> Iterator[tuple[bytes, Stored]]:
-    """Yield the keys and data under which the pickled calls of a saved map are stored."""
+    """Yield the keys and data under which the pickled calls of a saved map are stored.
+
+    With these records, a later program can run missing items again without the original input.
+    Each function is stored once, and so is large data that several calls share.
+    """
     shared = Deduplicator()
 
     def record(key: bytes, payload: Payload, *more: object) -> tuple[bytes, Stored]:
@@ -56,7 +60,11 @@ def _data_of(payload: Payload, shared: Deduplicator) -> _Data:
 
 
 def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask]:
-    """Return the tasks of these items as they were first submitted, or raise `NotRecorded`."""
+    """Read the pickled function and arguments of a saved map's items, to run them again.
+
+    Return the tasks as they were first submitted, by the indices in `items`. Raise
+    `NotRecorded` if the call of an item is not in the map's files.
+    """
     calls = {
         item: (*_decode_call(stored), frames)
         for item, (stored, frames) in _records(saved, "call", items).items()

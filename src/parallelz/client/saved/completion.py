@@ -136,7 +136,11 @@ def _tasks_for(
 
 
 def _calls_of(saved: SavedMap, tasks: Mapping[int, PreparedTask]) -> list[Call]:
-    """Unpickle saved calls, so that their objects have the classes of the new function."""
+    """Unpickle the arguments of a saved map's items, to run them with another function.
+
+    Their objects get this program's classes, which the new function expects, instead of the
+    saved ones. Raise SerializationError, with the item's number, if that fails.
+    """
     loader, calls = CallLoader(), []
     with own_classes():
         for item, task in tasks.items():

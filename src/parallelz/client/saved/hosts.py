@@ -19,14 +19,22 @@ T = TypeVar("T")
 
 
 class Ask(Protocol):
-    """A function that runs a request on the host that has a saved map's files."""
+    """The type of a function that runs a request on the host with a saved map's files.
+
+    Through it, the same code reads and writes maps with ``save_as`` in this process, through
+    the controller, or over SSH.
+    """
 
     def __call__(self, request: Request[T], /) -> T:
         """Run a request on the host that has a saved map's files, and return its answer."""
 
 
 def own_home() -> Home:
-    """Describe this program's folder of saved maps."""
+    """Return the path and inode of the folder in which this program looks for saved maps.
+
+    Requests carry them, so that the controller can tell whether it sees the same folder. If so,
+    it saves maps there, where `parallelz.load` finds them.
+    """
     return Home.at(saved_maps.root())
 
 
@@ -61,8 +69,9 @@ def visiting(
 ) -> Iterator[Ask]:
     """Yield a function that runs requests on saved maps without a cluster.
 
-    They run in this process if `host` is None, and otherwise on that host, through one SSH
-    login.
+    This lets a program load or delete a map after its cluster has stopped. The requests run in
+    this process if `host` is None, and otherwise on that host, through one SSH login. `python`
+    is the interpreter there, and `setup` has shell commands to run before it.
     """
     from parallelz.transport.login.script import Site, refuse_without_host  # seldom needed
 

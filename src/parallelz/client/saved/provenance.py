@@ -36,7 +36,11 @@ _NOT_SAVED = ("the version of", "the environment variable", "the command line")
 
 
 class _Code(msgspec.Struct):
-    """A function or class that a later program can find by its name."""
+    """Digests of a function or class that a saved map uses, with its module and name.
+
+    A later program that resubmits the map looks up the same name and compares the digests, to
+    warn the user that the code has changed.
+    """
 
     module: str | None
     qualname: str
@@ -44,7 +48,11 @@ class _Code(msgspec.Struct):
 
 
 class _SetUp(msgspec.Struct):
-    """An initializer, or a variable that was set on the engines."""
+    """The digest of an initializer, or of a variable on the engines, for a saved map.
+
+    Results may depend on both. Comparing the saved digest with the present one lets `resubmit`
+    warn that the remaining items may run under other conditions than the earlier ones.
+    """
 
     state: bytes  # if two differ, the values may still be equal
     is_saved: bool  # whether it travels with the function
@@ -52,7 +60,11 @@ class _SetUp(msgspec.Struct):
 
 
 class Provenance(msgspec.Struct):
-    """Digests of what the results of a map depend on. New fields need defaults."""
+    """Digests of the code, initializers and engine variables that a saved map has used.
+
+    They are stored with the map, so that a later program that completes it can warn if its own
+    differ. Any field that is added needs a default, because older files lack it.
+    """
 
     session_id: SessionId
     code: list[_Code]

@@ -41,7 +41,11 @@ ARRIVAL_S = 10.0  # for this long, a task that the history lacks may still be on
 
 
 class SavedTask(RecordedTask):
-    """The latest task for an item of a saved map."""
+    """The client's record of the latest task that was submitted for a saved map's item.
+
+    An item gets another task each time it is resubmitted. The outcome is loaded from the map's
+    files, so it is available even if another program or cluster ran the task.
+    """
 
     item: int = 0
 
@@ -93,7 +97,12 @@ def tasks_of(saved: SavedMap) -> list[SavedTask]:
 
 
 def statuses_of(connection: Connection, tasks: Sequence[SavedTask]) -> dict[TaskId, str]:
-    """Return the status of known tasks; without a history, only the pending ones are known."""
+    """Ask the controller for the status of a saved map's tasks, such as "pending", by id.
+
+    This tells an item that is still queued or running from one whose result will never come.
+    Unknown tasks are left out. If the cluster keeps no history, return all tasks in its queues
+    as pending.
+    """
     try:
         return known_statuses(connection, [task.recorded_id for task in tasks])
     except RemoteError as error:
@@ -108,7 +117,11 @@ def statuses_of(connection: Connection, tasks: Sequence[SavedTask]) -> dict[Task
 
 
 class SavedMapResult(AsyncMapResult):
-    """The result of a map with ``save_as``, in the client that has submitted it."""
+    """The result of a map with ``save_as``, in the client that has submitted it.
+
+    It works like any `AsyncMapResult`, and also knows the name under which the results are
+    saved on disk. You can pass it to `Client.resubmit` to compute the items that have failed.
+    """
 
     def __init__(
         self,
@@ -131,7 +144,11 @@ class SavedMapResult(AsyncMapResult):
 
     @property
     def saved_as(self) -> str:
-        """The name of the map."""
+        """The name that the map was given as ``save_as``.
+
+        Pass it to `parallelz.load` or `Client.get_result` to get the results in another
+        program.
+        """
         return self._saved.about.name
 
 
@@ -167,7 +184,11 @@ class SavedHubResult(AsyncHubResult, SavedMapResult):
                 return
 
     def _read(self, tasks: Sequence[SavedTask]) -> list[SavedTask]:
-        """Load the results and errors that the map's files have now; return the other tasks."""
+        """Give a saved map's tasks the results and errors that its files have by now.
+
+        Return the tasks for which nothing is saved yet. The caller must poll for those again,
+        or find out that they are lost.
+        """
         self._saved.results.refresh()
         return [task for task in tasks if not task.read(self._saved)]
 

@@ -37,9 +37,10 @@ class _Page:
         self._records: dict[Location, Stored | None] | None = None
 
     def first_of(self, copies: Sequence[Location]) -> Stored:
-        """Return the first undamaged copy of a stored result; fetch the page if necessary.
+        """Return the first undamaged copy of a saved result, among the locations `copies`.
 
-        Raise SerializationError if all `copies` are damaged.
+        The first call downloads the data of all items in this page, so that adjacent results
+        need only one request. Raise SerializationError if all copies are damaged.
         """
         if self._records is None:
             with self.results.lock:
@@ -74,7 +75,11 @@ class _LazyFrames(Sequence[Frame]):
 
 
 class Results:
-    """The results and errors that a saved map had at the last `refresh`. It is thread-safe."""
+    """Looks up the results and errors in the files of a map with ``save_as``, by item.
+
+    It holds an index of what was saved at the last `refresh`, and downloads large values only
+    when they are used, because the files may be on another host. It is thread-safe.
+    """
 
     def __init__(self, ask: Ask, folder: str, name: str) -> None:
         self.folder, self._name = folder, name
@@ -86,7 +91,11 @@ class Results:
         self._page = weakref.ref(_Page(self))  # only its results keep it
 
     def refresh(self) -> None:
-        """Fetch the index of what was saved since the last call."""
+        """Add the results and errors that a map has saved since the last call to the index.
+
+        Lookups see only what is in the index, so call this first if the map may still be
+        running. Large values are not downloaded.
+        """
         offsets = dict(self._offsets)
         for entry in self._shelf.scan(offsets, with_ends=True):
             if entry not in (known := self._entries.setdefault(entry.key, [])):
@@ -94,7 +103,11 @@ class Results:
         self._offsets = offsets
 
     def done_count(self) -> int:
-        """Return how many items have a result now, without reading any."""
+        """Return how many items of a saved map have a result now, without reading any.
+
+        This scans only the keys in its files, so a list of saved maps can show cheaply how
+        complete each is. Failed items do not count.
+        """
         return len(
             {each.key for each in self._shelf.scan({}) if not each.key.endswith(AUXILIARY)}
         )
@@ -117,7 +130,11 @@ class Results:
         return ended, self._frames_of(ended, entry)
 
     def whole_among(self, items: Iterable[int]) -> set[int]:
-        """Return the items that have an undamaged result."""
+        """Return those of a saved map's item indices that have an undamaged result on disk.
+
+        The other items must run again to complete the map. The host with the files checks the
+        data, so nothing large is downloaded.
+        """
         ends = [(item, ended) for item in items for ended, _ in self._ends(result_key(item))]
         are_whole = self._are_whole([ended for _, ended in ends])
         return {item for (item, _), is_whole in zip(ends, are_whole, strict=True) if is_whole}

@@ -31,26 +31,46 @@ class SavedMap:
 
     @classmethod
     def find(cls, ask: Ask, name: str) -> SavedMap | None:
-        """Open a map, if it exists; raise OSError if it is damaged or not safe to unpickle."""
+        """Open the map that was submitted with ``save_as=name``; return None if there is none.
+
+        `ask` runs requests on the host where the map is looked for. Raise OSError if the map is
+        damaged or not safe to unpickle.
+        """
         found = ask(Open(own_home(), digest_of_name(name)))
         return None if found is None else cls(ask, *found)
 
     def add_calls(self, records: Iterable[tuple[bytes, Stored]]) -> None:
-        """Store what is needed to run items again."""
+        """Write the map's pickled functions and arguments to its files, as keys with data.
+
+        With them, a later program can run failed or missing items again without the original
+        input.
+        """
         self._calls.add(records, f"Saving the calls of {self.about.name!r}")
 
     def find_calls(self, keys: Iterable[bytes]) -> dict[bytes, Stored]:
-        """Return what `add_calls` has stored under these keys, unless missing or damaged."""
+        """Fetch the pickled functions or arguments that a saved map has under these keys.
+
+        `add_calls` has stored them, so that items can run again. Keys whose data is missing or
+        damaged are left out of the returned dict.
+        """
         known = {key: self._index[key] for key in keys if key in self._index}
         found = zip(known, self._read([*known.values()]), strict=True)
         return {key: record for key, record in found if record is not None}
 
     def request_to_add(self, attempt: Attempt) -> Write:
-        """Return a request that records which tasks compute some items from now on."""
+        """Return an unsent request that records which tasks compute a saved map's items.
+
+        `attempt` has the task ids and the items of one submission. With that record, another
+        program can ask the controller whether an item without a result is still running.
+        """
         return self._calls.request_to_add(_ATTEMPT, msgspec.msgpack.encode(attempt))
 
     def latest_tasks(self) -> dict[int, tuple[TaskId, float]]:
-        """Return the latest task of each item, and when it was submitted."""
+        """Return the id and submission time of each item's latest task, by the item's index.
+
+        An item of a saved map gets another task whenever it is resubmitted. Only the latest one
+        tells whether the item is still running or has failed.
+        """
         found = self._read([each.location for each in self._calls.scan({}, key=_ATTEMPT)])
         attempts = [msgspec.msgpack.decode(each[0], type=Attempt) for each in found if each]
         return {

@@ -54,7 +54,12 @@ def submit_saved(
     options: TaskOptions | None,
     how: MapOptions,
 ) -> tuple[SavedMapResult, list[Submission]]:
-    """Submit a map under a name, all or nothing; return its result and its tasks."""
+    """Submit a map with ``save_as=name``, whose calls and results are kept on disk.
+
+    The calls are saved first, so that a later program can complete the map. If an error occurs
+    before the tasks are submitted, the name is freed again. `how` says how the result is read,
+    such as in order or not. Return the map's result, and a submission for each item.
+    """
     saved_maps.check_name(name)
     with contextlib.suppress(OSError):  # so that the controller can tell whether it is shared
         make_private_dir(saved_maps.root(), parents=True, exist_ok=True)
@@ -93,7 +98,12 @@ def _created(ask: Ask, request: Create | Publish) -> SavedMap:
 
 
 def _withdraw(connection: Connection, request: Delete) -> None:
-    """Free the name of a map that was not submitted, now or when the controller is back."""
+    """Ask the controller to delete a saved map whose submission has failed.
+
+    Otherwise its name would stay taken, and the user could not try again with the same
+    ``save_as``. This waits only briefly; a controller that is out of reach gets the request
+    when it is back.
+    """
     with contextlib.suppress(ClientClosed, ClusterError):
         connection.wait(connection.ask(message_for(request)).is_answered, WITHDRAWAL_S)
 
@@ -181,7 +191,11 @@ def submit(
 
 
 def get_result(connection: Connection, ids: history.ResultIds) -> AsyncResult:
-    """Return the result of a saved map, which may still be running, or of any other tasks."""
+    """Return a result object for earlier tasks or a saved map, for `Client.get_result`.
+
+    If `ids` names a map with ``save_as``, which may still be running, the result reads the
+    map's files. Other tasks are looked up in the client and the cluster's history.
+    """
     if (saved := map_in(connection, ids)) is None:
         return history.get_result(connection, ids)
     return SavedHubResult(connection, saved, [(task, 0) for task in tasks_of(saved)])
@@ -217,5 +231,9 @@ def map_in(connection: Connection, jobs: object) -> SavedMap | None:
 
 
 def _maps_named(connection: Connection, name: str) -> Iterator[SavedMap]:
-    """Yield the controller's map with this name, and then that of this computer."""
+    """Yield the saved maps with this name: the controller's first, then this computer's.
+
+    The two hosts may have separate folders of saved maps, so a name may exist on either or on
+    both. A host without such a map is skipped.
+    """
     return filter(None, (SavedMap.find(ask, name) for ask in (through(connection), ask_here)))

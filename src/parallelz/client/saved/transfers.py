@@ -21,9 +21,10 @@ LINE_PERIOD_S_MAX = 30.0
 
 
 class Meter:
-    """Prints the progress of a slow transfer.
+    """Prints how many bytes of a saved map have been transferred, if that is slow.
 
-    It is no bar, because a program may fetch a few results, and never ask for the rest.
+    Otherwise a long wait for another host would look like a hang. It prints lines and not a
+    progress bar, because a program may fetch a few results, and never ask for the rest.
     """
 
     def __init__(self, label: str, total_bytes: int = 0) -> None:
@@ -33,7 +34,11 @@ class Meter:
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Add the duration of a ``with`` block to the time spent waiting for the transfer."""
+        """Add the duration of a ``with`` block to the time spent waiting for the transfer.
+
+        Only this time decides when progress is printed, so a program that computes between
+        quick fetches sees no progress lines.
+        """
         begin_s = time.monotonic()
         yield
         self._waited_s += time.monotonic() - begin_s
@@ -50,7 +55,11 @@ class Meter:
 
 
 class _Stream(io.RawIOBase):
-    """The bytes of some buffers, as a file."""
+    """A read-only file that yields the bytes of several buffers, one after another.
+
+    A saved map's records travel in pages whose boundaries differ from those of the records.
+    This lets either be read from the other without joining all data in memory.
+    """
 
     def __init__(self, buffers: Iterable[Any]) -> None:
         self._buffers, self._rest = filter(len, buffers), memoryview(b"")
@@ -105,7 +114,11 @@ class RemoteShelf:
                 return
 
     def read(self, locations: Sequence[Location], meter: Meter) -> list[Stored | None]:
-        """Fetch the stored data at each location; None for data that is damaged or deleted."""
+        """Download the records at these locations in a saved map's files, in order.
+
+        A record is None if it is damaged or deleted. The data comes in pages of limited size,
+        so records may be of any number and size. `meter` prints the progress if this is slow.
+        """
 
         def fetch(ranges: list[Range]) -> bytearray:
             with meter.waiting():
@@ -117,7 +130,11 @@ class RemoteShelf:
             return [read_body(stream, each) for each in locations]
 
     def undamaged(self, locations: Iterable[Location], label: str) -> set[Location]:
-        """Return the locations whose stored data has a valid checksum, without fetching it."""
+        """Return the locations in a saved map's files whose data has a valid checksum.
+
+        The host with the files checks them, so damaged results are found without downloading
+        them. `label` begins the progress lines that appear if this is slow.
+        """
         wanted, whole, done = sorted(locations), set(), 0
         meter = Meter(label, sum(each.nbytes for each in wanted))
         while some := wanted[done : done + IDS_COUNT_MAX]:
@@ -143,5 +160,9 @@ class RemoteShelf:
                 meter.advance(len(page))
 
     def request_to_add(self, key: bytes, data: bytes) -> Write:
-        """Return an unsent request that writes one record to a new file of a saved map."""
+        """Return an unsent request that writes one record to a new file of a saved map.
+
+        This is for a caller that must send it without waiting for the answer, as in the middle
+        of submitting tasks.
+        """
         return Write(*self._where, new_log_name(), 0, b"".join(pieces_of(key, data, ())))

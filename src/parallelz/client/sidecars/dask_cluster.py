@@ -114,7 +114,11 @@ class DaskCluster:
 
 
 def _close(client: DaskClient) -> None:
-    """Close a client of dask, without the error that it logs if dask has ended before."""
+    """Close a `distributed.Client` with its logger disabled.
+
+    If the dask scheduler has already exited, closing would otherwise log an error that the user
+    need not act on.
+    """
     logger = logging.getLogger("distributed.client")
     was_disabled, logger.disabled = logger.disabled, True
     try:
@@ -124,7 +128,12 @@ def _close(client: DaskClient) -> None:
 
 
 def _security(scheduler_args: Mapping[str, object]) -> object:
-    """Return new temporary TLS keys for dask, unless `scheduler_args` configure security."""
+    """Return new temporary TLS keys for the connections of a dask cluster.
+
+    Without them, anybody in the engines' network could run code there. If the user's
+    `scheduler_args` have "security" or "protocol", return their "security" instead, or None.
+    Raise ImportError with advice if a package is missing.
+    """
     try:
         from distributed import Security
     except ImportError as error:

@@ -138,7 +138,11 @@ class Sidecars:
         return sum(not result.ready() for result in self._late)
 
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
-        """Return those of these engines that have nothing to do."""
+        """Return those of the `chosen` engines that have no running or queued task.
+
+        A process of dask or Ray is started by a task, so only these engines can start one at
+        once. This asks the controller.
+        """
         ids = [each.engine_id for each in chosen]
         queues: Any = engines.queue_status(self._connection, ids, verbose=False)
         busy = {n for n in ids if n in queues and (queues[n]["queue"] or queues[n]["tasks"])}
@@ -225,7 +229,11 @@ class Sidecars:
         return self._watcher.is_alive()
 
     def _watch(self) -> None:
-        """Wait until the first process of dask or Ray has exited, and then disconnect."""
+        """Wait until the first process of dask or Ray has exited, then run `at_end`.
+
+        This runs in a thread, and notices the exit when the socket to that process closes. The
+        callbacks in `at_end` disconnect this program from the dask or Ray that is gone.
+        """
         assert self._link is not None
         with contextlib.suppress(OSError):
             self._link.recv(1)
@@ -248,13 +256,21 @@ class Sidecars:
         self._disconnect()
 
     def disown(self) -> None:
-        """In a fork, forget the processes of dask or Ray, which belong to the parent."""
+        """In a forked child, forget the processes of dask or Ray, without stopping them.
+
+        They belong to the parent, and exit when its connections to them close. The child closes
+        its copies of those, which would otherwise keep the processes running.
+        """
         self.at_end.clear()
         self._late.clear()
         self._disconnect()
 
     def _disconnect(self) -> None:
-        """Close this process's end of all connections, without a word to the sidecars."""
+        """Close this process's socket and pipe to the processes of dask or Ray.
+
+        Nothing is sent or shut down, so a forked child can drop its copies while the parent
+        goes on using those processes.
+        """
         if self._link is not None:
             self._link.close()
             self._link = None
@@ -265,6 +281,10 @@ class Sidecars:
 
 
 def chosen_engines(connection: Connection, targets: engines.Targets) -> list[EngineInfo]:
-    """Return the connected engines that the user has selected."""
+    """Return the details, such as the host, of the engines that `targets` selects.
+
+    `targets` is the user's choice for `become_dask` or `become_ray`. The hosts decide where the
+    processes of dask or Ray are started.
+    """
     ids = engines.resolve_to_list(connection, targets)
     return [connection.ledger.engines[engine_id] for engine_id in ids]

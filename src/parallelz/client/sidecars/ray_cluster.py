@@ -27,9 +27,10 @@ RayContext = Any
 
 
 class RayCluster:
-    """A node of Ray on each host of engines, while the user wants it.
+    """Starts and stops a Ray cluster on the engines' hosts, for `Client.become_ray`.
 
-    The client's process is its driver, and needs a node on its own host.
+    Each host gets one Ray node, so users can run Ray code on the computers that they already
+    have. The client's process is Ray's driver, and needs a node on its own host, too.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -38,7 +39,12 @@ class RayCluster:
         self._context: RayContext = None
 
     def start(self, targets: Targets, init_args: Mapping[str, object]) -> RayContext:
-        """Start Ray beside the engines unless it is running; return what ``ray.init`` does."""
+        """Start Ray on the hosts of the engines `targets`, and connect this program to it.
+
+        This implements `Client.become_ray`. It passes `init_args` to ``ray.init`` and returns
+        that call's context, or the earlier context if Ray is already running. After an error,
+        it stops what it has started.
+        """
         if self._sidecars is not None and self._sidecars.are_alive:
             return self._context
         self._connection.check_open()
@@ -64,7 +70,12 @@ class RayCluster:
         return self._context
 
     def _start_nodes(self, sidecars: Sidecars, chosen: list[EngineInfo]) -> tuple[str, int]:
-        """Start a node on each host; return the address of Ray and the number of nodes."""
+        """Start one Ray node on each host of the `chosen` engines, and on the client's host.
+
+        The first is the head, which the others join. Return its address, for ``ray.init``, and
+        the number of nodes to wait for. That leaves out nodes that start later because their
+        engines are busy.
+        """
         hosts: defaultdict[str, list[EngineInfo]] = defaultdict(list)
         for each in chosen:
             hosts[each.peer.host_id].append(each)
@@ -87,7 +98,10 @@ class RayCluster:
         return address, len({*hosts, host_id()}) - sidecars.late_count
 
     def stop(self) -> None:
-        """End all of Ray."""
+        """Disconnect this program from Ray, and stop the nodes that `start` has started.
+
+        The engines beside them keep running. If Ray was not started, this does nothing.
+        """
         if self._sidecars is not None:
             self._sidecars.close()
             self._sidecars = None
@@ -128,7 +142,11 @@ def _wait_for_nodes(count: int) -> None:
 
 
 def _forget_token() -> None:
-    """Make Ray read its token again, which it otherwise does only once per process."""
+    """Clear Ray's cached authentication token, so that it reads the environment again.
+
+    Ray otherwise reads the token only once per process, and would present an outdated one to
+    the next Ray cluster that this program starts.
+    """
     from ray import _raylet
 
     loader: Any = getattr(_raylet, "AuthenticationTokenLoader", None)

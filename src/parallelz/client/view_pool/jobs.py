@@ -49,7 +49,11 @@ _printing = threading.RLock()
 
 @cache
 def _timeout_class() -> type[Exception]:
-    """Return an error class that is both `TimeoutError` and `multiprocessing.TimeoutError`."""
+    """Return an error class that is both `TimeoutError` and `multiprocessing.TimeoutError`.
+
+    A pool's results raise it, so that programs can catch either. It is created on first use,
+    because importing `multiprocessing` is slow.
+    """
     import multiprocessing  # slow, and every client imports this module
 
     bases = (multiprocessing.TimeoutError, TimeoutError)
@@ -90,7 +94,11 @@ class Jobs:
             job.abandon(TERMINATED)
 
     def remove(self, job: Job) -> None:
-        """Forget a job that has finished."""
+        """Stop tracking a pool's call that has finished, so that it no longer keeps the pool.
+
+        If the pool is closed and this was its last call, wake the thread that releases its
+        engines.
+        """
         self.pending.pop(job, None)
         if self.is_closed and not self.pending:
             self._news.put(None)
@@ -121,7 +129,11 @@ class Jobs:
             waits.join(self._thread)
 
     def take_end(self, reason: str) -> None:
-        """Abandon all jobs, because the connection has ended."""
+        """Fail all unfinished calls of a pool, because its connection or the pool has ended.
+
+        Their results raise a ClusterError with `reason`, so that nobody waits for them forever.
+        If the client is closed, the pool is closed, too.
+        """
         for job in list(self.pending):
             job.abandon(reason)
         if self.connection.is_closed:
@@ -137,7 +149,11 @@ class Jobs:
 
 
 class _Tasks:
-    """The tasks of one submission: reads their values, and prints their output as it comes."""
+    """A group of a pool's tasks that were submitted together, such as a map's chunks.
+
+    It reads their values for the pool's result or iterator. It also prints their output as it
+    arrives, because users expect to see what the workers of a `multiprocessing.Pool` print.
+    """
 
     def __init__(self, connection: Connection, group: Group) -> None:
         self._connection = connection
@@ -145,7 +161,12 @@ class _Tasks:
         self.readers: dict[int, OutputReader] = {}  # of tasks that have printed
 
     def watch(self, on_news: Callable[[int], object]) -> None:
-        """Call a function with the index of a task that may have ended, until `unwatch`."""
+        """Start printing these pool tasks' output, and report their progress until `unwatch`.
+
+        `on_news` is called with a task's index whenever the task prints or ends, so it must
+        check which has happened. That is how a pool's call finishes even if nobody waits for
+        it.
+        """
         submission = self.submission
         submission.live_watchers = (partial(self._look, on_news),)
         if submission.live or submission.answer or submission.unsliced:  # it was faster
@@ -163,7 +184,12 @@ class _Tasks:
             cancel_soon(self._connection, places_of(self.submission))
 
     def values(self) -> tuple[list[Any], list[Failed]]:
-        """Return the values of all tasks, and the failures among them."""
+        """Unpickle the results of these finished pool tasks; return them and the failures.
+
+        The first list has a value for each task in order, with a `Failed` object for a failed
+        one. The second has only those objects, so that the caller can raise the first error
+        without a search.
+        """
         if self.submission.several is None:  # much faster for one task
             value = self.group.value(0, self.show)
             return [value], [value] if type(value) is Failed else []
@@ -185,7 +211,11 @@ class _Tasks:
         return self.readers.setdefault(index, OutputReader((self.submission, index)))
 
     def show(self, _: Submission, index: int) -> None:
-        """Print the new output of a task."""
+        """Write what the pool task `index` has printed since the last call to our own streams.
+
+        So the user sees a worker's stdout and stderr, as with `multiprocessing`, and each text
+        only once.
+        """
         with _printing:
             new = self._reader(index).read()
             for kind, text in zip(KINDS, () if new is None else new.texts, strict=False):
@@ -194,14 +224,17 @@ class _Tasks:
 
 
 class PoolResult(Generic[T]):
-    """The result of `Pool.apply_async`, `Pool.map_async` or `Pool.starmap_async`.
+    """A handle for a call of `Pool.apply_async`, `Pool.map_async` or `Pool.starmap_async`.
+
+    It behaves like the ``AsyncResult`` of `multiprocessing`: `get` waits for the value, and the
+    call's callbacks run even if nobody waits.
 
     Parameters
     ----------
     submitted
-        The tasks, or why they could not be submitted.
+        The tasks, or the error that has prevented their submission, which `get` raises.
     compose
-        Returns the result, given the values of the tasks.
+        A function that builds the call's value from the values of the tasks.
     """
 
     def __init__(
@@ -277,7 +310,11 @@ class PoolResult(Generic[T]):
         return outcome
 
     def abandon(self, reason: str) -> None:
-        """Cancel unfinished tasks, so that `get` raises an error with this reason."""
+        """Cancel the unfinished tasks of this call, so that `get` raises ClusterError.
+
+        `reason` is the error's message. This keeps callers from waiting forever after the pool
+        was terminated or the connection has ended. A call that has finished keeps its result.
+        """
         if self._have_ended():
             return
         self._outcome.append(Failed(ClusterError(reason)))
@@ -384,7 +421,11 @@ class PoolIterator(Iterator[T]):
     __next__ = next
 
     def abandon(self, reason: str) -> None:
-        """Stop reading the input, cancel the tasks, and end the iteration with an error."""
+        """Stop reading the input, cancel the tasks, and end the iteration with an error.
+
+        The error is a ClusterError with `reason`. This keeps a loop over `imap` from waiting
+        forever after the pool was terminated or the connection has ended.
+        """
         with self._changed:
             if self._end:
                 return
@@ -456,7 +497,12 @@ class PoolIterator(Iterator[T]):
             self._jobs.connection.callbacks.call(remove)  # after the output
 
     def _wait_for(self, count: int) -> float:
-        """Wait until at most `count` tasks are unfinished; return how long that took."""
+        """Wait until at most `count` tasks of an `imap` are unfinished; return the seconds.
+
+        This is the backpressure for the thread that reads the input. A short wait tells it that
+        the tasks are quick, and that it should submit more ahead. Abandoning the `imap` ends
+        the wait.
+        """
         began_s = time.monotonic()
         with self._changed:
             self._low_count = count

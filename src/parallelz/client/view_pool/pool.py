@@ -95,7 +95,10 @@ class ViewPool:
 
     @property
     def size(self) -> int:
-        """The number of workers."""
+        """The number of the pool's workers, which are the engines that are connected now.
+
+        It changes when engines join or leave. By default, `map` chooses its chunk size by it.
+        """
         return len(self._connection.ledger.engines)
 
     # Libraries and programs read these private attributes of the original.
@@ -341,11 +344,19 @@ class ViewPool:
     # -- the end ---------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Refuse new calls. Those that were made go on, and then the pool ends."""
+        """Stop accepting calls, as `multiprocessing.Pool.close` does, and return at once.
+
+        Calls that were already made still finish, and then the pool ends; `join` waits for
+        that. Further calls raise ValueError.
+        """
         self._jobs.close()
 
     def terminate(self) -> None:
-        """End the pool now. Results that are not ready raise `ClusterError`."""
+        """Cancel the pool's unfinished calls and end it, without waiting for their results.
+
+        Results that are not ready raise `ClusterError`. To let the calls finish, use `close`
+        and `join` instead.
+        """
         self._jobs.terminate()
         self._join()
 
@@ -364,7 +375,10 @@ class ViewPool:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        """Call `terminate`."""
+        """Terminate the pool at the end of a ``with`` block, as `multiprocessing.Pool` does.
+
+        Unfinished calls are cancelled, so get their results inside the block.
+        """
         self.terminate()
         if isinstance(exc_info[1], ParallelzError | KeyboardInterrupt):
             give_hints()  # the thread that has closed the client did not know of this error

@@ -245,7 +245,12 @@ class LoadBalancedView(TypedView):
         jobs: Mapping[N, Callable[[], object]],
         task_ids: Sequence[TaskId],
     ) -> Iterator[TaskOptions]:
-        """Yield the task options for each node of a graph: its label and its dependencies."""
+        """Yield the task options for each node of a graph: its label and its dependencies.
+
+        They make the controller start a node's task only after those of its `predecessors` have
+        succeeded. `task_ids` has the ids of the tasks for the nodes in `order`, and `jobs` has
+        each node's function.
+        """
         id_of = dict(zip(order, task_ids, strict=True)).__getitem__
         flags = with_trace(options_with(self, self._streams)) or TaskOptions()
         prefix = f"{self.label}: " if self.label else ""

@@ -25,7 +25,12 @@ class ClientViews:
     def get(
         self, client: Owner, targets: Targets, *, balanced: bool | None
     ) -> DirectView | LoadBalancedView:
-        """Return the view of these engines; see `Client.view`."""
+        """Return the client's cached view of the engines `targets`, and create it if needed.
+
+        This implements `Client.view`, so that calls such as `Client.apply` need no new view
+        each time. `balanced` chooses a load-balanced or a direct view; None means balanced only
+        if `targets` is None.
+        """
         is_balanced = targets is None if balanced is None else balanced
         chosen = (
             None if engines.is_all(targets) else engines.resolve(client.connection, targets)
@@ -37,15 +42,19 @@ class ClientViews:
         return self._views.setdefault(key, make(chosen))
 
     def set_block(self, *, block: bool) -> None:
-        """Set `block` in copies, so that the views that the user already has do not change."""
+        """Make the client's cached views follow a change of `Client.block`.
+
+        `block` says whether calls wait for their results. The views are replaced by copies, so
+        that those which the user already has do not change.
+        """
         self._views = {key: view.with_flags(block=block) for key, view in self._views.items()}
 
 
 def with_conditions(view: View, conditions: Mapping[str, object]) -> View:
-    """Return a view whose options ``after``, ``follow`` and ``timeout`` are as given.
+    """Return a view with the ``after``, ``follow`` and ``timeout`` of one `Client.apply`.
 
-    Entries of `conditions` that are None change nothing. Raise ValueError if any other is given
-    for a direct view.
+    These `conditions` tell the controller when and where a balanced task may start, so raise
+    ValueError if one is given for a direct view. Entries that are None change nothing.
     """
     if not view.balanced and any(each is not None for each in conditions.values()):
         raise ValueError(
@@ -63,7 +72,11 @@ def apply_packed(
     *,
     bound: bool,
 ) -> AsyncResult:
-    """Submit ``f(*args, **kwargs)``."""
+    """Submit ``f(*args, **kwargs)`` to a view, and return its result without waiting.
+
+    `Client.apply` takes the arguments as a sequence and a dict, whose types are checked here;
+    None means none. If `bound`, `f` also gets the engine's namespace as its first argument.
+    """
     if args is not None and not isinstance(args, tuple | list):
         raise TypeError(f"args must be tuple or list, not {type(args)}")
     if kwargs is not None and not isinstance(kwargs, Mapping):

@@ -53,7 +53,10 @@ class Dependency(set[str]):
 
     @property
     def success_only(self) -> bool:
-        """Whether only tasks that succeed count; for older programs."""
+        """Whether only tasks that succeed can meet this dependency, and not those that fail.
+
+        Older programs read this; it equals ``success and not failure``.
+        """
         return self.success and not self.failure
 
     def _like(self, tasks: object) -> Dependency:
@@ -62,11 +65,19 @@ class Dependency(set[str]):
     # Set operations accept everything that names tasks, and keep the rules of this object.
 
     def add(self, task: object) -> None:
-        """Add a task, or all tasks of a result."""
+        """Add a task to those that this dependency waits for.
+
+        Unlike `set.add`, this takes an `AsyncResult` as well as an id, and adds the ids of all
+        its tasks.
+        """
         super().update(task_ids_of(task))
 
     def update(self, *others: object) -> None:
-        """Add tasks."""
+        """Add several tasks to those that this dependency waits for, in place.
+
+        Each argument is a task id, an `AsyncResult`, or a collection of these. Anything else
+        raises `InvalidDependency`.
+        """
         super().update(task_ids_of(others))
 
     def __contains__(self, task: object) -> bool:
@@ -74,7 +85,11 @@ class Dependency(set[str]):
         return bool(named) and all(set.__contains__(self, task_id) for task_id in named or ())
 
     def copy(self) -> Dependency:
-        """Return an independent copy."""
+        """Return a new dependency on the same tasks, with the same rules for their outcomes.
+
+        Unlike `set.copy`, this keeps `all`, `success` and `failure`. You can add tasks to the
+        copy without changing the original.
+        """
         return self._like(self)
 
     def __or__(self, other: Iterable[object]) -> Dependency:  # type: ignore[override]
@@ -93,7 +108,12 @@ class Dependency(set[str]):
         return self._like([*self, *task_ids_of(other)])
 
     def union(self, *others: object) -> Dependency:  # type: ignore[override]
-        """Return a dependency on all these tasks; see ``|``."""
+        """Return a new dependency that waits for the tasks of this one and of `others`.
+
+        `others` are ids, AsyncResults, or collections of these. The result keeps this one's
+        `all`, `success` and `failure`. As with ``|``, a `Dependency` with different rules
+        raises ValueError.
+        """
         united = self
         for other in others:
             united = united | (other if isinstance(other, Dependency) else task_ids_of(other))
@@ -115,19 +135,31 @@ class Dependency(set[str]):
         )
 
     def check(self, completed: Collection[str], failed: Collection[str] = ()) -> bool:
-        """Return whether it is met, given the ids of tasks that succeeded and failed."""
+        """Return whether this dependency is met, so that a task that waits for it may start.
+
+        `completed` has the ids of the tasks that have succeeded, and `failed` those that have
+        failed. An empty dependency is always met.
+        """
         if not self:
             return True
         counting = {*(completed if self.success else ()), *(failed if self.failure else ())}
         return self <= counting if self.all else bool(self & counting)
 
     def unreachable(self, completed: Collection[str], failed: Collection[str] = ()) -> bool:
-        """Return whether it can no longer be met."""
+        """Return whether this dependency can never be met, however its other tasks end.
+
+        For example, all of its tasks must succeed, but one has failed. `completed` has the ids
+        of the tasks that have succeeded, and `failed` those that have failed.
+        """
         unwanted = {*(() if self.success else completed), *(() if self.failure else failed)}
         return bool(self & unwanted) if self.all else bool(self) and self <= unwanted
 
     def as_dict(self) -> dict[str, object]:
-        """Return it as a dictionary, which `depends_on` accepts."""
+        """Return the task ids and the rules of this dependency as a plain dictionary.
+
+        Its keys are "dependencies", "all", "success" and "failure". A view's options ``after``
+        and ``follow`` accept it in place of the `Dependency`.
+        """
         return {
             "dependencies": sorted(self),
             "all": self.all,
@@ -164,7 +196,11 @@ def _not_a_task(given: object) -> InvalidDependency:
 
 
 def depends_on(tasks: object) -> messages.Dependency | None:
-    """Convert a value of `after` or `follow` to its message, or None if there is none."""
+    """Convert a view's option `after` or `follow` to the form that the controller gets.
+
+    `tasks` names the tasks that a new task must wait for: ids, results, a `Dependency` or its
+    dict. Return None if there are none, and raise InvalidDependency if something is not a task.
+    """
     if tasks is None:
         return None
     # A list needs no slower checks; this runs for each task.

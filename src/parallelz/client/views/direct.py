@@ -268,11 +268,19 @@ class DirectView(View):
         return self._finish(self._at(targets)._builtin_task("pull", wanted), block)
 
     def get(self, key: str) -> ResultValue:
-        """Return the value of a name, or a list with the value of each engine."""
+        """Fetch the value of the variable `key` from the engines, as ``dv[key]`` does.
+
+        Unlike `pull`, this always waits. It returns a list with the value of each engine, or
+        the plain value for a view such as ``rc[0]``.
+        """
         return self._finish(self._builtin_task("pull", _checked(key)), block=True)
 
     def update(self, ns: Mapping[str, object]) -> ResultValue:
-        """Assign names; see `push`."""
+        """Set variables on the engines from a dict of names and values, like `dict.update`.
+
+        This is ``push(ns)``, so the view's `block` decides whether it waits or returns an
+        `AsyncResult`.
+        """
         return self.push(ns)
 
     def __getitem__(self, key: str) -> ResultValue:
@@ -482,7 +490,11 @@ class DirectView(View):
 
     @property
     def importer(self) -> contextlib.AbstractContextManager[None]:
-        """``sync_imports()`` as a property."""
+        """A context manager that repeats the imports of its block on the engines.
+
+        ``with dv.importer: import numpy`` is short for the same block with
+        ``dv.sync_imports()``.
+        """
         return self.sync_imports()
 
     # -- picklers --------------------------------------------------------------------------
@@ -503,12 +515,20 @@ class DirectView(View):
         return self._use("use_dill")
 
     def use_cloudpickle(self) -> AsyncResult:
-        """Use only pickle and cloudpickle, here and on these engines, which is the default."""
+        """Serialize with pickle and cloudpickle only, in this process and on these engines.
+
+        That is the default, so you only need this to undo `use_dill`. It waits for the engines,
+        so the result is ready.
+        """
         use_cloudpickle()
         return self._use("use_cloudpickle")
 
     def use_pickle(self) -> AsyncResult:
-        """The same as `use_cloudpickle`, which functions without a module need anyway."""
+        """Undo `use_dill`, here and on these engines; this is an alias of `use_cloudpickle`.
+
+        It does not turn cloudpickle off, because plain pickle cannot send functions that
+        engines cannot import, such as lambdas.
+        """
         return self.use_cloudpickle()
 
     def _use(self, name: str) -> AsyncResult:
@@ -522,7 +542,12 @@ class DirectView(View):
 
 
 def _checked(key: object, *, is_assigned: bool = False) -> str:
-    """Return a name if it is valid on an engine; otherwise raise an error."""
+    """Return `key` if it can name a variable on an engine, such as "a", "a.b" or "x[3]".
+
+    Otherwise raise TypeError or ValueError, so that a push or pull fails in the client and not
+    on every engine. If `is_assigned`, the key must be a valid target of an assignment;
+    otherwise any expression will do.
+    """
     if not isinstance(key, str):
         raise TypeError(f"names of a namespace are str, not {key!r}")
     if not key.isidentifier() or iskeyword(key):

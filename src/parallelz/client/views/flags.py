@@ -80,7 +80,10 @@ _INTEGER_MAX = 2**63
 
 
 class TaskOption(Generic[T]):
-    """An attribute of views that becomes an option of their tasks.
+    """A descriptor for a view's attribute, such as `retries`, that is sent with its tasks.
+
+    It checks each value when the user assigns it, so a mistake raises at once and not at a
+    later submission.
 
     Parameters
     ----------
@@ -89,10 +92,11 @@ class TaskOption(Generic[T]):
     default
         Its value in a new view.
     check
-        Given the name of the attribute and a new value, returns what to keep, or raises
-        TypeError or ValueError.
+        A function that gets the name of the attribute and a new value. It returns the value to
+        store, or raises TypeError or ValueError.
     send
-        Returns what `field` is for a value that is kept; None: the default of the field.
+        A function that converts the stored value to that of `field`. If it returns None, the
+        field keeps its default.
     """
 
     def __init__(
@@ -127,13 +131,21 @@ class TaskOption(Generic[T]):
         vars(view)[self._name] = self.check(value)
 
     def check(self, value: object) -> T:
-        """Return a value as the option keeps it, or raise TypeError or ValueError."""
+        """Validate a user's value for this option of a view, and return the form to store.
+
+        For example, the option `labels` turns "gpu" into ``("gpu",)``. An invalid value raises
+        a TypeError or ValueError that names the option.
+        """
         return self._check(self._name, value)
 
 
 @functools.cache
 def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
-    """Return the options that a class of views declares or inherits, by name."""
+    """Return the `TaskOption` attributes of the view class `kind` by name, inherited too.
+
+    These are the options that are sent with tasks, such as `retries`. Code that checks or sends
+    options finds them here, so each has to be declared only once.
+    """
     return {
         name: value
         for base in reversed(kind.__mro__)
@@ -164,13 +176,21 @@ def lasting_options(view: Any) -> TaskOptions | None:  # noqa: ANN401 - a `View`
 
 @functools.cache
 def flags_of(kind: type) -> tuple[str, ...]:
-    """Return the names of all options of a class of views."""
+    """Return the names of all options that users can set on views of the class `kind`.
+
+    They include those that stay in the client, such as ``block``. A name that is not among them
+    is refused as a mistake, and the error lists or suggests the valid ones.
+    """
     conditions = (name for name in CONDITIONS if hasattr(kind, name))
     return ("block", "bound", "track", "seed", "cache", *options_of(kind), *conditions)
 
 
 def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
-    """Return the options that the user has set on a view, by name, in a form for display."""
+    """Return the options that the user has set on a view, by name.
+
+    A view's repr shows them, and its actors and streams are created with them. A cache is given
+    as the path of its directory.
+    """
     kind: type = type(view)
     flags = {name: vars(view)[name] for name in flags_of(kind) if name in vars(view)}
     if view.block:
@@ -239,7 +259,11 @@ def _restore(view: object, before: Mapping[str, object]) -> None:
 
 
 class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
-    """Changes options of a view inside a ``with`` block, and restores them afterwards."""
+    """Changes options of a view inside a ``with`` block, and restores them afterwards.
+
+    `View.temp_flags` returns it, as in ``with lv.temp_flags(retries=2):``, so that the options
+    apply only to the tasks of that block. It also works as a decorator.
+    """
 
     def __init__(self, view: object, flags: Mapping[str, object]) -> None:
         self._view, self._flags = view, flags
@@ -337,7 +361,11 @@ checked_seconds_or_none = _or_none(
 
 
 def checked_labels(name: str, value: object) -> tuple[str, ...]:
-    """Check the value of an option as labels, and return a tuple. A str is one label."""
+    """Validate a view's option `name` that lists the labels an engine needs for its tasks.
+
+    Return them as a tuple; a single string counts as one label. Raise TypeError or ValueError
+    unless all are non-empty strings within the size limits.
+    """
     if isinstance(value, str):
         value = [value]
     labels = tuple(value) if isinstance(value, Iterable) else (None,)
@@ -348,7 +376,11 @@ def checked_labels(name: str, value: object) -> tuple[str, ...]:
 
 
 def checked_resources(name: str, value: object) -> Mapping[str, float]:
-    """Check an option such as ``{"gpu": 1}``, and return it as a read-only mapping."""
+    """Validate the amounts, such as ``{"gpu": 1}``, that an engine needs for a view's tasks.
+
+    Return a read-only copy, because a change in place would bypass this check. An invalid value
+    raises a TypeError or ValueError that names the option `name`.
+    """
     _check_size(name, value.keys() if isinstance(value, Mapping) else ())
     if not isinstance(value, Mapping) or not all(
         isinstance(key, str) and key and is_plain(key) and _is_number(amount)
@@ -360,7 +392,11 @@ def checked_resources(name: str, value: object) -> Mapping[str, float]:
 
 
 def checked_label(name: str, value: object) -> str:
-    """Check that the value of an option is a valid label, and return it; "" for None."""
+    """Validate the text by which a user names a view's tasks, and return it; "" for None.
+
+    It is sent with the tasks, so it must be a string of limited length. Otherwise raise a
+    TypeError or ValueError that names the option `name`.
+    """
     if value is None:
         return ""
     if isinstance(value, str) and len(value) > LABEL_LENGTH_MAX:

@@ -17,20 +17,28 @@ N = TypeVar("N", bound=Hashable)
 
 
 class DirectedGraph(Protocol[N]):
-    """What a graph of dependent tasks must offer; a networkx ``DiGraph`` qualifies."""
+    """The type of a graph object whose edges say which tasks must finish before others.
+
+    `submit_graph` needs only these two methods, so it accepts a networkx ``DiGraph`` without
+    depending on networkx.
+    """
 
     def __iter__(self) -> Iterator[N]:
-        """Iterate over the nodes."""
+        """Iterate over the nodes of the graph, each of which stands for one task."""
 
     def predecessors(self, n: N, /) -> Iterable[N]:
-        """Return the nodes with an edge to `n`."""
+        """Return the nodes with an edge to `n`, whose tasks must succeed before it starts."""
 
 
 Graph = DirectedGraph[N] | Mapping[N, Iterable[N]]
 
 
 def predecessors_of(graph: Graph[N]) -> dict[N, list[N]]:
-    """Return the predecessors of each node; a node that is not a key of the dict has none."""
+    """Convert a graph of tasks to a dict that lists the nodes which each node waits for.
+
+    `graph` is a networkx ``DiGraph`` or such a dict, and other code then needs to handle only
+    one form. A node that appears only as a predecessor gets an empty list.
+    """
     if isinstance(graph, Mapping):
         predecessors = {node: list(earlier) for node, earlier in graph.items()}
         for earlier in list(predecessors.values()):
@@ -41,7 +49,11 @@ def predecessors_of(graph: Graph[N]) -> dict[N, list[N]]:
 
 
 def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
-    """Return the nodes, each after its predecessors; a CycleError names a cycle's nodes."""
+    """Sort the nodes of a task graph topologically, each after its predecessors.
+
+    The tasks are submitted in this order, so that each depends only on earlier ones. If there
+    is a cycle, raise a CycleError that names its nodes.
+    """
     try:
         return list(TopologicalSorter(predecessors).static_order())
     except CycleError as error:
@@ -60,11 +72,18 @@ class HasMetadata(Protocol):
 
     @property
     def metadata(self) -> object:
-        """A mapping, with ``started`` and ``completed`` as datetimes after the run."""
+        """A mapping that says when and where a task ran, to check or plot a task graph.
+
+        After the run, ``started`` and ``completed`` are datetimes, and ``engine_id`` is set.
+        """
 
 
 class NodeRun(NamedTuple):
-    """When and where the task of a node ran."""
+    """The start time, end time and engine of the task for one node of a task graph.
+
+    They serve to check that no task started before its predecessors had ended, and to plot the
+    graph's run.
+    """
 
     started: datetime
     completed: datetime
@@ -72,7 +91,11 @@ class NodeRun(NamedTuple):
 
 
 def runs_of(graph: Graph[N], results: Mapping[N, HasMetadata]) -> dict[N, NodeRun]:
-    """Return when and on which engine each node's task ran, for the completed ones."""
+    """Return the start, end and engine of each completed task of a graph, by node.
+
+    `results` is what `submit_graph` has returned. The times serve to check that the tasks ran
+    in the order of their dependencies, and to plot the run.
+    """
     runs = {}
     for node in predecessors_of(graph):
         metadata = results[node].metadata if node in results else None

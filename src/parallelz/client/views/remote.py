@@ -67,17 +67,29 @@ class RemoteFunction(Generic[P, R]):
         return (_original, (self.func,))
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ResultValue:
-        """Call the function on an engine; return its result, or an AsyncResult."""
+        """Run the decorated function with these arguments on the view's engines, not here.
+
+        A direct view runs it on each of its engines, and a load-balanced view on one. Return
+        the result if ``block`` is set, and otherwise an `AsyncResult`.
+        """
         return self._flagged_view().apply(self.func, *args, **kwargs)
 
     def _flagged_view(self) -> Caller:
-        """Return the view in its current state, with the options of this function."""
+        """Return a copy of the view with the options that were given to the decorator.
+
+        It is made for each call, so that later changes to the view, such as its ``block``,
+        still apply, while the decorator's options do not affect the view's other users.
+        """
         block = {} if self.block is None else {"block": self.block}
         return self.view._at(self._targets).with_flags(**self.flags, **block)
 
 
 class ParallelFunction(RemoteFunction[..., R]):
-    """A function that runs on parts of its arguments, created by ``@view.parallel()``."""
+    """A function that divides its sequence arguments between engines, and joins the results.
+
+    ``@view.parallel()`` creates it. The original function is called with a part of each
+    sequence, such as a block of an array; `map` calls it with single items instead.
+    """
 
     def __init__(
         self,
@@ -117,7 +129,11 @@ class ParallelFunction(RemoteFunction[..., R]):
         return self._finish(view, result)
 
     def map(self, *sequences: Iterable[object]) -> ResultValue:
-        """Call the function on each item; return a list, or an AsyncMapResult."""
+        """Call the decorated function on the engines once per item, like the built-in `map`.
+
+        A plain call passes it whole parts of the sequences instead. Return the list of results
+        if ``block`` is set, and otherwise an `AsyncMapResult`.
+        """
         view = self._flagged_view()
         result = view.map_async(
             self.func,

@@ -50,7 +50,12 @@ def resubmit(
 
 
 def _changed_options(client: Owner, flags: Mapping[str, object]) -> dict[str, Any]:
-    """Check the flags of `Client.resubmit`, and return them as fields of `TaskOptions`."""
+    """Check the flags of `Client.resubmit`, and return them as fields of `TaskOptions`.
+
+    They override the saved options when a saved map is completed. For example,
+    ``max_runtime=60`` becomes ``{"max_runtime_s": 60.0}``. Raise TypeError for a flag that
+    cannot be changed.
+    """
     for name in flags:
         if name not in _FIELDS:
             raise TypeError(f"resubmit cannot change {name!r}: {nearest(name, [*_FIELDS])}")

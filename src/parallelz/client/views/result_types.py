@@ -23,7 +23,11 @@ R = TypeVar("R")
 
 
 class MapKeywords(TypedDict, total=False):
-    """The keywords of maps that do not change the type of their result."""
+    """The keyword arguments that `map_sync` and `map_async` share, for type checkers.
+
+    None of them changes the type of the result, so the overloads of both methods can unpack
+    this instead of repeating them.
+    """
 
     bound: bool | None
     chunksize: SupportsIndex | None
@@ -39,20 +43,32 @@ class MapKeywords(TypedDict, total=False):
 
 
 class MapSyncKeywords(MapKeywords, total=False):
-    """The keywords of `View.map_sync` that do not change the type of its result."""
+    """The keyword arguments of `View.map_sync`, declared once for its typed overloads.
+
+    Only type checkers use this. ``return_exceptions`` is left out, because it changes the type
+    of the result and so selects the overload.
+    """
 
     max_outstanding: MaxOutstanding | None
     progress: bool
 
 
 class MapAsyncKeywords(MapKeywords, total=False):
-    """The keywords of `View.map_async` that do not change the type of its result."""
+    """The keyword arguments of `View.map_async`, declared once for its typed overloads.
+
+    Only type checkers use this. ``return_exceptions`` is left out, because it changes the type
+    of the result and so selects the overload.
+    """
 
     keep: bool | None
 
 
 class TypedView(View):
-    """A view whose calls run on one engine each."""
+    """The base class that type checkers see for `LoadBalancedView`; it is unused at run time.
+
+    Each call of such a view runs on one engine, so these overloads can declare that its result
+    has the function's return type. A direct view's results depend on its number of engines.
+    """
 
     @overload
     def apply_sync(
