@@ -45,7 +45,9 @@ class Opened(msgspec.Struct):
 
 
 class Dashboard:
-    """A running dashboard. It ends with this process, or when you call `close`.
+    """A running dashboard: a web page that shows the engines and tasks of a cluster.
+
+    It ends with this process, or when you call `close`.
 
     Attributes
     ----------
@@ -75,12 +77,15 @@ class Dashboard:
         self._opened = opened
 
     def close(self) -> None:
-        """End the dashboard. Calling this again does nothing."""
+        """Stop the process that serves the dashboard's web page; the cluster keeps running.
+
+        Calling this again does nothing.
+        """
         self._finalizer()
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has been closed."""
+        """Whether `close` has stopped the dashboard, so that its `url` leads nowhere."""
         return not self._finalizer.alive
 
     def __repr__(self) -> str:
@@ -89,7 +94,11 @@ class Dashboard:
         return f"<Dashboard: {self.url}>"
 
     def _repr_html_(self) -> str:
-        """Return a link, which also works in a notebook on another computer."""
+        """Return HTML with a link to the dashboard, which a notebook shows for this object.
+
+        Under Jupyter, a second link goes through the notebook's server. It also works if the
+        browser is on another computer than the dashboard.
+        """
         if self.is_closed:
             return "Dashboard: closed"
         links = [f'<a href="{escape(self.url)}" target="_blank">open it on this computer</a>']
@@ -113,7 +122,11 @@ class ClientDashboard:
         self._last: Dashboard | None = None
 
     def open(self, port: int | None, *, opens_browser: bool) -> Dashboard:
-        """Return the running dashboard, or start one."""
+        """Return the client's web dashboard, and start its process unless it is running.
+
+        Repeated calls thus share one server. `port` and `opens_browser` apply only to a
+        dashboard that this call starts.
+        """
         self._connection.check_open()
         if self._last is None or self._last.is_closed:
             self._last = open_dashboard(self._connection, port, opens_browser=opens_browser)
@@ -121,14 +134,23 @@ class ClientDashboard:
         return self._last
 
     def link(self) -> str:
-        """Return a link in HTML, or "" if no dashboard is running."""
+        """Return an HTML link to the dashboard, or "" if none is running.
+
+        A notebook shows it in the summary of the client. Showing that summary must not start a
+        dashboard.
+        """
         return "" if self._last is None or self._last.is_closed else self._last._repr_html_()
 
 
 def open_dashboard(
     connection: Connection, port: int | None, *, opens_browser: bool
 ) -> Dashboard:
-    """Start the process of a dashboard for a client's cluster, and return its handle."""
+    """Start the web server of a dashboard for a client's cluster, and return its handle.
+
+    The server is a separate process that listens on `port`. It gets the cluster's profile and
+    id if the client came from that profile's connection file, and otherwise the client's own
+    connection details.
+    """
     path, info = Path(connection.origin), connection.info
     order, directory = Order(info, port=port, opens_browser=opens_browser), path.parent.parent
     with contextlib.suppress(OSError, ConnectionFileError):  # its files are not here

@@ -44,12 +44,20 @@ END_CHECK_PERIOD_S = 0.2
 
 
 def is_all(targets: Targets) -> bool:
-    """Return whether `targets` means all engines at the time of each call."""
+    """Return whether `targets` is None or "all", rather than a choice of engines.
+
+    A view keeps such targets instead of converting them to ids, so that each call also uses the
+    engines that have joined since the view was made.
+    """
     return targets is None or (isinstance(targets, str) and targets.lower() == "all")
 
 
 def present_ids(connection: Connection) -> list[int]:
-    """Return the sorted ids of the present engines."""
+    """Return the sorted ids of the engines that are in the cluster now.
+
+    This reads the client's own list and does not ask the controller. Slices and negative
+    numbers in `targets` refer to this order. Raise an error if the client is closed.
+    """
     connection.check_open()
     return [int(engine_id) for engine_id in connection.ledger.engines]
 
@@ -114,7 +122,10 @@ def _present_text(connection: Connection) -> str:
 
 
 def _no_engines(connection: Connection) -> NoEnginesRegistered:
-    """Return the error for a call while there are no engines."""
+    """Return the error to raise when a call needs engines and the cluster has none.
+
+    If the last engines were MPI ranks, the message also tells the user how to start new ones.
+    """
     past = [*connection.ledger.past_engines.values()]
     if not (past and past[-1].peer.mpi_program):
         return NoEnginesRegistered()
@@ -130,7 +141,11 @@ def _no_engines(connection: Connection) -> NoEnginesRegistered:
 
 
 def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
-    """Convert targets, such as an id, a slice or "all", to a list of present engines' ids."""
+    """Convert targets, such as an id, a slice or "all", to a list of present engines' ids.
+
+    Unlike `resolve`, this returns a list even for a single id, which is the form that requests
+    to the controller need. It raises the same errors for unknown engines.
+    """
     resolved = resolve(connection, targets)
     chosen = [resolved] if isinstance(resolved, int) else resolved
     return [EngineId(engine_id) for engine_id in chosen]
@@ -175,9 +190,11 @@ def check_present(
 def present_or_past(
     connection: Connection, targets: SomeTargets
 ) -> list[tuple[EngineId, SessionId]]:
-    """Return the id and the session of each engine that `targets` names.
+    """Return the id and the session id of each engine that `targets` names.
 
-    Unlike in `resolve`, an id may belong to an engine that has left.
+    Unlike in `resolve`, an id may belong to an engine that has left, so that a user can still
+    purge the tasks of that engine. The session id is the unique name under which the history
+    records an engine.
     """
     ledger = connection.ledger
     known = {**ledger.past_engines, **ledger.engines}
@@ -240,7 +257,11 @@ def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> N
 
 
 def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -> Future[None]:
-    """Return a future that is done when there are `n` engines."""
+    """Return a future that is done when at least `n` engines have joined the cluster.
+
+    A background thread waits, so the program can go on while engines start. The future fails
+    with TimeoutError after `timeout_s`.
+    """
     future: Future[None] = Future()
     future.set_running_or_notify_cancel()
     wait = partial(wait_until_there, connection, n, timeout_s, interactive=False)
@@ -325,7 +346,11 @@ def queue_status(
 
 
 def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, Any]]) -> None:
-    """Replace the numbers of completed tasks by their ids, if there is a history."""
+    """Replace each engine's count of completed tasks by a list of their ids, in place.
+
+    `queues` maps engine ids to their entries in a verbose `queue_status`. The ids come from the
+    history, so the counts stay if the cluster has none.
+    """
     engines = connection.ledger.engines
     by_uuid = {e.session_id: queues[n] for n, e in engines.items() if n in queues}
     query = {"engine_uuid": {"$in": list(by_uuid)}, "status": {"$ne": "pending"}}

@@ -96,9 +96,12 @@ def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def _plain(query: object, depth: int, dictionaries: Iterator[int]) -> object:
-    """Convert a query for msgpack: datetimes to Unix times, sets and arrays to lists.
+    """Convert a query of the history to types that msgpack can send to the controller.
 
-    Values that msgpack does not support are not changed, and `parse` rejects them.
+    Datetimes become Unix times, and sets and arrays become lists. Values that msgpack does not
+    support are not changed, and `parse` rejects them. `depth` and `dictionaries` count the
+    nesting and the dicts so far, so that a huge query, or one that contains itself, raises
+    QueryError.
     """
     if depth > 2 * DEPTH_MAX + 4:  # each level of a query is a dictionary and a list
         raise QueryError(f"a query is nested at most {DEPTH_MAX} deep; does it contain itself?")
@@ -134,7 +137,12 @@ def _with_moments(record: Record) -> Record:
 
 
 def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
-    """Return the AsyncResult of tasks of any client; see `Client.get_result`."""
+    """Return an AsyncResult for tasks that were submitted earlier, by any client.
+
+    Tasks that this client does not hold are looked up in the cluster's history, so a program
+    can fetch results from an earlier run by their ids. None means this client's last task. This
+    implements `Client.get_result`.
+    """
     if isinstance(ids, CachedResult):
         return ids  # its ids leave out the values from the cache
     chosen = -1 if ids is None else ids
@@ -219,7 +227,11 @@ def purge_held(connection: Connection, jobs: Jobs, targets: Targets = None) -> N
 
 
 def purge_recorded(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
-    """Delete finished tasks from the history; see `Client.purge_hub_results`."""
+    """Delete finished tasks from the cluster's history, but not from this client's memory.
+
+    `jobs` selects tasks, and `targets` selects them by the engines that ran them. Raise
+    RuntimeError if a named task is unfinished. This implements `Client.purge_hub_results`.
+    """
     _check_purge(jobs, targets)
     what: dict[str, object] = {}
     if jobs is not None and not _is_all(jobs):

@@ -126,7 +126,11 @@ def _own_variables() -> list[tuple[str, dict[str, object]]]:
 
 
 def _is_inherited(connection: Connection, function: object) -> bool:
-    """Return whether `function` is a pool's initializer that its forked workers inherited."""
+    """Return whether `function` is a pool's initializer that its forked workers inherited.
+
+    The workers then have it in their memory already, so the client sends only a reference to it
+    instead of a pickle.
+    """
     heritage = connection.definitions.heritage
     return type(function) is partial and heritage is not None and heritage.has(function)
 
@@ -231,7 +235,11 @@ def _trial_task(
 
 
 def check_initializer(initializer: object) -> None:
-    """Raise TypeError unless this is a callable or None."""
+    """Raise TypeError unless `initializer` is a callable or None.
+
+    Pools and executors check this argument first, so that the user gets the error at once and
+    not from the engines that would call it before their tasks.
+    """
     if initializer is not None and not callable(initializer):
         raise TypeError("initializer must be a callable")
 
@@ -243,7 +251,12 @@ def initialize_pool(
     initargs: Iterable[object],
     targets: int | str | Sequence[int] | None = None,
 ) -> None:
-    """Run an initializer on these engines now, and on others before their first task."""
+    """Call a pool's ``initializer(*initargs)`` on the engines in `targets`, and wait.
+
+    It is added to `steps`, the pool's list of set-up calls, so other engines run it before
+    their first task of that pool. If it fails, raise the first engine's error as its original
+    exception.
+    """
     __tracebackhide__ = is_parallelz_error
     call = wanting_writable((PLAIN, tuple(initargs), {}))
     try:
@@ -254,14 +267,21 @@ def initialize_pool(
 
 
 class PoolView(Protocol):
-    """A view that can have an initializer of its own, for a pool or for joblib."""
+    """The members that a view needs so that `with_initializer` can give it an initializer.
+
+    Pools and the joblib backend use such a view, because their initializer must apply only to
+    their own tasks, and not to others of the same client.
+    """
 
     _connection: Connection
     _pool_steps: Initializers | None
 
     @property
     def targets(self) -> int | str | Sequence[int] | None:
-        """The engines that the view uses."""
+        """The ids of the engines that the view uses; None or "all" stands for all engines.
+
+        A pool's initializer runs on these engines at once, so that its errors appear early.
+        """
 
 
 V = TypeVar("V", bound=PoolView)

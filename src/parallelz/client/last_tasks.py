@@ -29,6 +29,9 @@ STEP_S = 0.5  # how often to check whether any engine is left
 class LastTasks(msgspec.Struct):
     """Waits until the tasks of some clients have ended, or can no longer run.
 
+    A `Cluster` does this at the end of its ``with`` block, because stopping at once would lose
+    the unfinished tasks.
+
     Parameters
     ----------
     may_get_engines
@@ -40,19 +43,31 @@ class LastTasks(msgspec.Struct):
     notice_s: float = msgspec.field(default_factory=lambda: time.monotonic() + NOTICE_S)
 
     def wait(self) -> None:
-        """Wait for the tasks. After a while, tell the user why the program is still waiting."""
+        """Block until the clients' tasks have ended or cannot run, before the cluster stops.
+
+        After a while, warn once that the cluster waits for them, so that the program does not
+        seem to hang.
+        """
         while not self._have_ended():
             self._notify()
 
     async def wait_async(self) -> None:
-        """Wait for the unfinished tasks without blocking the loop. This can be cancelled."""
+        """Wait for the clients' unfinished tasks as `wait` does, but without blocking asyncio.
+
+        This is for the end of ``async with Cluster()``, before the cluster stops. The wait can
+        be cancelled.
+        """
         import asyncio  # slow; a caller that awaits has imported it already
 
         while not await asyncio.to_thread(self._have_ended):
             self._notify()
 
     def _have_ended(self) -> bool:
-        """Wait for at most `STEP_S`; return whether there is nothing more to wait for."""
+        """Return whether all tasks have ended or cannot run, so that the cluster may stop.
+
+        This waits for them only briefly, `STEP_S` for each client, so that the caller's loop
+        can warn the user or be cancelled in between.
+        """
         for connection in self.connections:
             # An error means that the controller has ended, and the tasks with it.
             with contextlib.suppress(ClientClosed, ClusterError):
@@ -63,7 +78,12 @@ class LastTasks(msgspec.Struct):
         return True
 
     def _may_run(self, connection: Connection) -> bool:
-        """Return False only if it is certain that no unfinished task of a client can run."""
+        """Return False only if it is certain that no unfinished task of a client can run.
+
+        That is so if no more engines will join, and none of the present ones can take the
+        tasks. Waiting for them before the cluster stops would then never end. The controller's
+        explanation is stored in `connection.why_stuck`, for a warning.
+        """
         engines = connection.ledger.engines  # which is replaced when one joins or leaves
         connection.why_stuck = ask_state(connection, str, "stuck")
         may_get_engines = self.may_get_engines(len(engines))
@@ -84,12 +104,20 @@ class LastTasks(msgspec.Struct):
 
 
 def unfinished_count(connections: Sequence[Connection]) -> int:
-    """Return how many tasks of open clients have not ended, as far as the clients know."""
+    """Return how many tasks of open clients have not ended, as far as the clients know.
+
+    Warnings use this number to tell the user how much work a stopping cluster waits for, or
+    would lose.
+    """
     return sum(len(each.ledger.awaited) for each in connections if not each.is_closed)
 
 
 def warn_of_unfinished(connections: Sequence[Connection]) -> None:
-    """Warn the user if tasks of open clients will end with their cluster."""
+    """Warn the user if a cluster is about to stop while its clients have unfinished tasks.
+
+    Those tasks would otherwise be lost silently. The `DataLossWarning` gives their number, and
+    says why they cannot run or how to wait for them.
+    """
     if count := unfinished_count(connections):
         how = "; to let tasks finish, call wait() of the client first"
         warn_user(
@@ -145,6 +173,10 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
 
 
 def _cause(connections: Sequence[Connection]) -> str:
-    """Return why unfinished tasks cannot run, as text to append to a sentence, or ""."""
+    """Return a sentence on why no engine can run the clients' unfinished tasks, or "".
+
+    It begins with a full stop, because it is appended to the warnings that the user gets when a
+    cluster stops with such tasks.
+    """
     cause = next((each.why_stuck for each in connections if each.why_stuck), "")
     return f". None of its engines can run what is left: {cause}" if cause else ""

@@ -47,7 +47,10 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
         threading.Thread(target=self._watch, name="parallelz-table", daemon=True).start()
 
     def close(self) -> None:
-        """Remove the table from the notebook."""
+        """Remove the table of engines from the notebook, and stop polling the controller.
+
+        The client and its engines keep running.
+        """
         self._orders.put(None)
         super().close()
 
@@ -78,7 +81,11 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
             trouble = self._obey(order)
 
     def _obey(self, order: dict[str, Any]) -> str:
-        """Perform the action of a button; return a note for the table if that fails."""
+        """Interrupt or restart an engine, because the user has clicked its button.
+
+        `order` is the browser's message, with the keys "action" and "engine". Return an error
+        text to append to the table's summary line, or "" if it worked.
+        """
         targets = [int(order["engine"])]
         try:
             if order["action"] == "interrupt":

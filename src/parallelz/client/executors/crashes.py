@@ -12,11 +12,19 @@ from parallelz import errors
 
 
 class EngineError(errors.EngineError, BrokenProcessPool):
-    """An engine died during a call of an executor, which keeps working."""
+    """The error of an executor's call whose engine died while it ran the call.
+
+    It is also a `BrokenProcessPool`, so programs written for `ProcessPoolExecutor` catch it.
+    Unlike such a pool, the executor keeps working.
+    """
 
 
 class TaskLost(errors.TaskLost, BrokenProcessPool):
-    """It is no longer known what happened to a call of an executor."""
+    """The error of an executor's call whose outcome is unknown; it may have run.
+
+    That happens if the cluster ended, or the controller died without a record of the task. It
+    is also a `BrokenProcessPool`, so programs written for `ProcessPoolExecutor` catch it.
+    """
 
 
 SUBCLASSES: dict[type[Exception], type[BrokenProcessPool]] = {

@@ -89,7 +89,10 @@ class TaskFuture(Future[T]):
 
     @property
     def msg_ids(self) -> list[TaskId]:
-        """The id of its task in a list, as results of several tasks have them."""
+        """A list with the id of this future's one task.
+
+        An `AsyncResult` has the same attribute, so code that needs task ids can accept both.
+        """
         return [self.msg_id]
 
     def cancel(self) -> bool:
@@ -129,12 +132,22 @@ class TaskFuture(Future[T]):
         return super().exception()
 
     def take(self, timeout: float | None, echo: OutputEcho) -> T:
-        """Return the result as `result` does, and write the output of the task to `echo`."""
+        """Wait for the task and return its value or raise its error, as `result` does.
+
+        The text that the task has printed goes to `echo`. A caller with many futures, such as
+        the joblib backend, passes the same `echo` for all, so that one limit applies to their
+        whole output.
+        """
         self._await(timeout, echo)
         return super().result()
 
     def _await(self, timeout: float | None, echo: OutputEcho | None = None) -> None:
-        """Wait for the task. The first caller writes what it has printed."""
+        """Wait until this future has its result, and show what the task has printed.
+
+        Only the first call shows the output, so that asking for the result again does not
+        repeat it. It goes to `echo`, or else to stdout and stderr. Raise TimeoutError after
+        `timeout` seconds.
+        """
         # This thread may drive the connection itself, which is faster than being woken.
         if not self.is_set and not self._executor.wait_for([self], timeout):
             raise TimeoutError("the task has not ended in time; it continues")
@@ -168,7 +181,10 @@ class TaskFuture(Future[T]):
 
     @property
     def has_ended(self) -> bool:
-        """The same as `done`, under its name in the first release."""
+        """Whether the task has ended or will never have a result, as `done` returns it.
+
+        This property keeps programs working that use the name from the first release.
+        """
         return self.done()
 
     def cancelled(self) -> bool:
@@ -180,7 +196,12 @@ class TaskFuture(Future[T]):
 
     @property
     def is_set(self) -> bool:
-        """Whether the result is set, which happens soon after the task has ended."""
+        """Whether the task's value, error or cancellation has been stored in this future.
+
+        `done` is True as soon as the answer has arrived. This becomes True a little later, when
+        a thread has unpickled the answer, and only then can the base class `Future` return it
+        without blocking.
+        """
         return super().done()
 
     def take_answer(self) -> None:
@@ -202,11 +223,20 @@ class TaskFuture(Future[T]):
         signal_delay.call_whole(partial(self._settle, self._outcome))
 
     def fail(self, error: Exception) -> None:
-        """Set an error instead of a result that will never arrive."""
+        """End this future with `error`, because the task's own result will never arrive.
+
+        For example, the connection has ended, and threads that wait for the future would
+        otherwise hang. This does nothing if the future already has a result.
+        """
         signal_delay.call_whole(partial(self._settle, Failed(error)))
 
     def note_running(self) -> None:
-        """Record that the task could not be aborted, because it is running."""
+        """Put this future into the state "running", after an attempt to abort its task.
+
+        The client is not told when a task starts, so a future usually stays "pending". A task
+        that an abort has not ended in time is taken to have started, and a running future
+        cannot be cancelled.
+        """
         with self._executor.lock:
             if not (self._is_taken or super().running()):
                 self._is_taken = not self.set_running_or_notify_cancel()
@@ -239,7 +269,12 @@ class TaskFuture(Future[T]):
 
 
 def _as_broken_pool(error: Exception) -> Exception:
-    """Return a crash's error as one that is also a `BrokenProcessPool`; others unchanged."""
+    """Convert the error of a crash or lost connection to one that is a `BrokenProcessPool`.
+
+    Programs written for `ProcessPoolExecutor` catch that class when a worker dies. The new
+    error is still an instance of the original class, and has its notes. Other errors are
+    returned unchanged.
+    """
     if isinstance(error, EngineError | BrokenExecutor):
         # While Python exits, it refuses the first import of that class. Then nobody catches it.
         with contextlib.suppress(RuntimeError):
@@ -362,7 +397,11 @@ class ViewExecutor(Executor, Generic[V]):
         self.connection.callbacks.call(partial(self._take_answer, task_id))
 
     def _take_answer(self, task_id: TaskId) -> None:
-        """Set the result of a future, unless a thread that waited for it has done so."""
+        """Unpickle a finished task's answer into its future, unless a waiting thread has.
+
+        This runs on the callback thread, so a future completes and calls its callbacks even if
+        nobody asks for its result.
+        """
         future = self._pending.get(task_id)
         if future is None:
             return
@@ -375,7 +414,11 @@ class ViewExecutor(Executor, Generic[V]):
             future.take_answer()
 
     def forget(self, future: TaskFuture[Any]) -> None:
-        """Drop the reference to a future whose result is being set."""
+        """Remove a future from the executor's unfinished ones, because it gets its result.
+
+        The executor would otherwise keep every result in memory, even after the user has
+        dropped the future.
+        """
         self._pending.pop(future.msg_id, None)
 
     def map(
@@ -430,14 +473,21 @@ class ViewExecutor(Executor, Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        """Wait for all tasks; after Ctrl-C, cancel them first."""
+        """Shut the executor down at the end of a ``with`` block, and wait for its tasks.
+
+        If Ctrl-C has ended the block, first cancel all tasks, including running ones, so that
+        the user need not wait for them to finish.
+        """
         if isinstance(error, KeyboardInterrupt):
             self._cancel_all()
             error.add_note("The tasks of this executor were cancelled.")
         return super().__exit__(kind, error, trace)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
-        """Refuse new calls.
+        """Stop accepting calls, and by default wait for the tasks that were submitted.
+
+        Afterwards, `submit` raises RuntimeError. The engines keep running, because they belong
+        to the cluster.
 
         Parameters
         ----------
@@ -510,11 +560,20 @@ class ViewExecutor(Executor, Generic[V]):
                 future.note_running()
 
     def cancel_soon(self, futures: list[TaskFuture[Any]]) -> None:
-        """Cancel tasks, including those that run, without waiting until they end."""
+        """Cancel the tasks of `futures`, and return without waiting until they have ended.
+
+        Unlike `TaskFuture.cancel`, this also interrupts running tasks. It frees the engines
+        when nobody needs the results, such as after Ctrl-C or a failed batch of joblib.
+        """
         cancel_soon(self.connection, [(future._submission, 0) for future in futures])
 
     def wait_for(self, futures: list[TaskFuture[Any]], timeout_s: float | None) -> bool:
-        """Wait until all results have arrived, and set them; return whether they have."""
+        """Wait for the tasks of `futures`, and store each outcome in its future.
+
+        Return False if some are unfinished after `timeout_s`. If the connection ends, all
+        unfinished futures fail with `BrokenExecutor`, so that no caller hangs, and this returns
+        True.
+        """
         try:
             is_done = self.connection.wait(all_of(TaskFuture.done, futures), timeout_s)
         except (ClientClosed, ClusterError) as error:
@@ -539,9 +598,11 @@ class ViewExecutor(Executor, Generic[V]):
 
 
 class UnreadOutput:
-    """Keeps the output of finished tasks until their results are read.
+    """Keeps what an executor's finished tasks have printed, until their results are read.
 
-    It keeps as many outputs as `OutputEcho` would write, and counts the others.
+    Output normally appears when the user takes a result. Without this, the output of tasks
+    whose results nobody takes would be lost; the executor shows it at shutdown. It keeps as
+    many outputs as `OutputEcho` would write, and counts the others.
     """
 
     def __init__(self) -> None:
@@ -550,7 +611,11 @@ class UnreadOutput:
         self._left_out_count = 0
 
     def add(self, submission: Submission, index: int = 0) -> None:
-        """Keep the output of a task, if it has printed anything."""
+        """Keep what the finished task at `index` of `submission` has printed, if anything.
+
+        `show` prints it when the executor shuts down, unless the user reads the task's result
+        first. Beyond a limit, outputs are only counted.
+        """
         outputs = _printed(submission, index)
         answer = submission.answers[index]
         if outputs is None or answer is None:
@@ -562,14 +627,22 @@ class UnreadOutput:
             self._left_out_count += 1
 
     def drop(self, submission: Submission, index: int = 0) -> None:
-        """Forget the output of a task, because its reader shows it."""
+        """Forget what the task at `index` of `submission` has printed.
+
+        The user is taking that task's result, which shows the output. It would otherwise appear
+        a second time when the executor shuts down.
+        """
         if self._kept.pop(submission.task_id(index), None) is None and _printed(
             submission, index
         ):
             self._left_out_count -= 1
 
     def show(self) -> None:
-        """Print the kept output of all tasks to stdout and stderr, and forget it."""
+        """Print the kept output of all tasks to stdout and stderr, and forget it.
+
+        The executor does this at shutdown, so that the user also sees what tasks have printed
+        whose results nobody has read.
+        """
         kept, self._kept = self._kept, {}
         count, self._left_out_count = self._left_out_count, 0
         echo = OutputEcho(has_headings=True)
@@ -603,7 +676,12 @@ class ExecutorMaps:
         self._shown_counts: dict[int, int] = {}  # of their tasks whose output was shown
 
     def _add(self, group: Group | Failed) -> Group:
-        """Track new tasks until they have ended, even if nobody reads their results."""
+        """Track a `group` of a map's tasks until they have ended, and return the group.
+
+        The executor's shutdown can then wait for them or abort them, even if the user has
+        dropped the map's iterator. If `group` is `Failed`, the tasks could not be submitted,
+        and its error is raised.
+        """
         if isinstance(group, Failed):
             raise group.error
         submission = group.submission
@@ -636,14 +714,23 @@ class ExecutorMaps:
                         self._unread.add(group.submission, index)
 
     def wait(self) -> None:
-        """Wait until all tasks have ended, or the connection has."""
+        """Wait until the tasks of all maps have ended, or the connection has.
+
+        These tasks have no futures, so the executor's shutdown waits for them here. Their
+        unread output is kept for it to show.
+        """
         for first, group in self._unfinished.copy().items():
             with contextlib.suppress(ClientClosed, ClusterError):
                 self._connection.wait(lambda: not group.submission.pending_count)  # noqa: B023 - used at once
             self._keep_output(first)
 
     def abort(self, groups: Iterable[Group] | None = None) -> None:
-        """Abort the tasks that have not started. None: those of all maps."""
+        """Abort those tasks of an executor's maps that have not started.
+
+        This spares the engines work that nobody will read, such as when a loop over the results
+        ends early. Each of the `groups` has tasks that were submitted together, and None stands
+        for those of all maps.
+        """
         task_ids = pending_ids(self.places(groups))
         if task_ids and not self._connection.is_closed:
             with contextlib.suppress(ClientClosed, ClusterError):  # then they never start

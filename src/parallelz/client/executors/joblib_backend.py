@@ -39,7 +39,10 @@ class View(PoolView, Protocol):
 
     @property
     def executor(self) -> ViewExecutor[Any]:
-        """The executor that runs the batches."""
+        """The view as a `concurrent.futures.Executor`, to which joblib's batches go.
+
+        It returns a future for each batch, which is what joblib expects from a backend.
+        """
 
     def __len__(self) -> int: ...
 
@@ -150,7 +153,12 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return backend
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Return how many batches may run at once: one per engine, but 1 only if asked."""
+        """Convert joblib's `n_jobs` to the number of batches that may run at once.
+
+        That is at most one per engine. None and -1 mean all engines, and -2 all but one. The
+        result is at least 2 unless `n_jobs` is 1, because with 1 joblib runs the batches in
+        this process instead of on the cluster.
+        """
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs == 1:
@@ -207,18 +215,30 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return future
 
     def retrieve_result_callback(self, out: Future[Any]) -> object:
-        """Show what a batch has printed, and return its result or raise its error."""
+        """Show what a batch has printed, and return its results or raise its error.
+
+        joblib calls this with the finished future that `submit` has returned, to collect the
+        values of that batch of the user's calls.
+        """
         return out.take(None, self._echo) if isinstance(out, TaskFuture) else out.result()
 
     def start_call(self) -> None:
-        """Prepare for new batches; joblib calls this before each Parallel."""
+        """Clear what a failed run has left; joblib calls this before each run of a Parallel.
+
+        A Parallel that is used again after an error would otherwise cancel its new batches, or
+        return results for the inputs of the failed run.
+        """
         self._is_aborted = False
         # After an error, a reused Parallel would first return what the failed call has left.
         if left := getattr(self.parallel, "_ready_batches", None):
             left.queue.clear()
 
     def stop_call(self) -> None:
-        """Report how much output was omitted; joblib calls this after each Parallel."""
+        """Tell the user how much of the batches' printed output was not shown, if any.
+
+        Only a limited amount is shown, so that many tasks cannot flood the terminal. joblib
+        calls this after each run of a Parallel.
+        """
         self._echo.finish()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002
@@ -229,14 +249,24 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self._futures.clear()
 
     def terminate(self) -> None:
-        """Forget statistics about batches. The engines continue. This may be repeated."""
+        """Release what was set up for one Parallel; joblib calls this when that has ended.
+
+        This resets the timings by which joblib sizes its batches, and releases the initializer
+        and the client if they were created for this Parallel. The engines keep running. Calling
+        it again is harmless.
+        """
         self.reset_batch_stats()
         if self._close is not None:
             self._close()
             self._close = self._view = self._executor = None
 
     def get_nested_backend(self) -> tuple[ParallelBackendBase, None]:
-        """Return the backend for a Parallel inside a batch, which runs on the same engine."""
+        """Return the backend that joblib uses if a batch itself calls `joblib.Parallel`.
+
+        It is sequential, so the inner calls run one after the other on the batch's own engine,
+        and do not wait for engines that the outer batches occupy. The second value, None,
+        leaves `n_jobs` unset.
+        """
         return SequentialBackend(nesting_level=(self.nesting_level or 0) + 1), None
 
 

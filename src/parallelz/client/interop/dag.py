@@ -22,7 +22,11 @@ N = TypeVar("N", bound=Hashable)
 def submit_graph(
     view: LoadBalancedView, graph: Graph[N], jobs: Mapping[N, Callable[[], object]]
 ) -> dict[N, AsyncResult]:
-    """Submit one task per node; see `LoadBalancedView.submit_graph`."""
+    """Submit one task per node of `graph`, to start when its predecessors have succeeded.
+
+    `jobs` has a function without arguments for each node. Return the AsyncResult of each node.
+    This is the same as `LoadBalancedView.submit_graph`.
+    """
     return view.submit_graph(graph, jobs)
 
 

@@ -27,14 +27,23 @@ RED = "#d62728"
 
 
 class Spot(NamedTuple):
-    """The position of a node: seconds since the first start, and duration in milliseconds."""
+    """The point at which the plot of a task graph draws one task.
+
+    Its x is the task's start, in seconds after the first task started. Its y is how long the
+    task ran, in milliseconds.
+    """
 
     start_s: float
     run_ms: float
 
 
 def draw(predecessors: Mapping[N, Sequence[N]], runs: Mapping[N, NodeRun]) -> Figure:
-    """Draw the nodes that ran and the edges between them."""
+    """Return a matplotlib figure that shows when the tasks of a graph ran, and how long.
+
+    Each node in `runs` is a dot in the colour of its engine, at its start (x) and duration (y).
+    Lines lead to it from its `predecessors`, the nodes that it had to wait for, and are red if
+    it started too early.
+    """
     figure = Figure(figsize=SIZE_INCHES, dpi=RESOLUTION_DPI, layout="constrained")
     FigureCanvasAgg(figure)
     axes = figure.subplots()
@@ -119,7 +128,11 @@ def _draw_nodes(axes: Axes, spots: Mapping[N, Spot], runs: Mapping[N, NodeRun]) 
 
 
 def _draw_names(axes: Axes, spots: Mapping[N, Spot]) -> None:
-    """Add names where there is room, starting with the longest tasks."""
+    """Label the dots in the plot of a task graph with the names of their nodes.
+
+    `spots` has the position of each dot. To keep the plot readable, the longest tasks come
+    first, a label that would overlap another is skipped, and a large graph gets only a few.
+    """
     wanted_count = len(spots) if len(spots) <= NAMES_MAX else NAMED_OF_MANY
     taken: list[tuple[float, float]] = []
     for node in sorted(spots, key=lambda node: -spots[node].run_ms):

@@ -45,14 +45,23 @@ def register_joblib_backend(
 
 
 def default_backend(view: View | None = None, **kwargs: object) -> object:
-    """Create the backend that joblib uses for the name "parallelz" by default."""
+    """Create the joblib backend for ``joblib.parallel_config(backend="parallelz")``.
+
+    With it, a program runs joblib's work on engines without registering a backend first. If
+    there is no `view`, each Parallel uses the newest open client, or opens one.
+    """
     from parallelz.client.executors.joblib_backend import ParallelzBackend
 
     return ParallelzBackend(view, find=_find_view, **kwargs)  # type: ignore[arg-type]
 
 
 def _find_view() -> tuple[View, Callable[[], None] | None]:
-    """Return a view to use now, and a function that closes its client if necessary."""
+    """Return a balanced view for joblib's batches, if the user has not given a view.
+
+    It belongs to the user's newest open client, and the second value is then None. Without such
+    a client, this opens one, and the second value is the function that the caller must call to
+    close it.
+    """
     clients = [client for client in open_clients() if not isinstance(client, _OwnClient)]
     if clients:
         return clients[-1].load_balanced_view(), None

@@ -19,7 +19,11 @@ FindClients = Callable[[], Sequence[Any]]
 
 
 def activate(view: DirectView, suffix: str) -> None:
-    """Register magics such as ``%px`` for a view; `suffix` is appended to their names."""
+    """Make IPython's magics, such as ``%px``, run code on the engines of `view`.
+
+    `suffix` is appended to their names, so that several views can have their own: "_gpu" gives
+    ``%px_gpu``. Outside IPython, this only warns.
+    """
     shell = running_shell()
     if shell is None:
         warnings.warn(
@@ -32,19 +36,33 @@ def activate(view: DirectView, suffix: str) -> None:
 
 
 def activate_for_first(find_clients: FindClients) -> None:
-    """Register magics for the first client, unless this shell has a ``%px`` already."""
+    """Register ``%px`` and the other magics in IPython, unless it has a ``%px`` already.
+
+    Each new client calls this, so the magics work without any setup, and those that the user
+    has activated stay. They use the first of the open clients that `find_clients` returns.
+    Outside IPython, this does nothing.
+    """
     shell = running_shell()
     if shell is not None and "px" not in shell.magics_manager.magics["line"]:
         load(shell, find_clients)
 
 
 def load(shell: Shell, find_clients: FindClients) -> None:
-    """Register magics that use the first open client at the time of each call."""
+    """Register ``%px`` and the other magics in IPython, as for ``%load_ext parallelz``.
+
+    At each call, a magic uses the first open client that `find_clients` returns. So the magics
+    can be loaded before a client exists, and keep working when the user replaces it.
+    """
     register(shell, lambda: _view_of_first(shell, find_clients()), "")
 
 
 def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> None:
-    """Register magics for the view that `find_view` returns at the time of each call."""
+    """Add ``%px`` and the other magics to an IPython shell, with `suffix` on their names.
+
+    Each call of a magic runs on the view that `find_view` returns at that time. This also
+    enables Tab completion of the engines' names, and tracebacks without the frames of
+    parallelz.
+    """
     from parallelz.client.magics.completion import complete_keys
     from parallelz.client.magics.error_display import show_users_lines
     from parallelz.client.magics.parallel_magics import ParallelMagics

@@ -31,7 +31,11 @@ class HeldText:
         self._since_s: float | None = None  # None: there is no text
 
     def add(self, number: int, text: str, now_s: float) -> None:
-        """Hold back text that the task `number` has written at `now_s`, until `take`."""
+        """Buffer `text`, which the task with the index `number` has printed at `now_s`.
+
+        It is not shown at once, because other engines may print the same. `take` returns it
+        later, merged with their equal text.
+        """
         if text:
             self.texts[number] += text
             if self._since_s is None:
@@ -63,7 +67,11 @@ class HeldText:
 
 
 def _common_lines(texts: Sequence[str]) -> str:
-    """Return the lines that all tasks have written, if none has written anything else."""
+    """Return the complete lines with which all `texts` begin, or "" if the texts diverge.
+
+    Each text is the buffered output of one task, and some may be further ahead. Lines that
+    every engine has printed can be shown at once, as a single copy.
+    """
     longest, shortest = max(texts, key=len), min(texts, key=len)
     if not all(map(longest.startswith, texts)):
         return ""
@@ -83,7 +91,10 @@ def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
 
 
 def ranges_text(engine_ids: Iterable[int]) -> str:
-    """Return ids as a short text, such as ``0-3,6``."""
+    """Return engine ids as a short text with ranges, such as ``0-3,6``.
+
+    This keeps headings such as ``[stdout:0-3,6]`` and messages short with many engines.
+    """
     return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges(engine_ids))
 
 
@@ -143,14 +154,22 @@ class CellOutput(ABC):
 
     @abstractmethod
     def end(self) -> None:
-        """Remove the progress, and leave the output so that other text can follow."""
+        """Finish the live display of a ``%%px`` cell, and remove its progress bar.
+
+        The engines' output stays visible. Whatever is written next, such as the cell's values
+        or a debugger's prompt, then starts on a clean line.
+        """
 
     def _engines(self, numbers: Iterable[int]) -> str:
         return ranges_text(self._engine_ids[number] for number in numbers)
 
 
 class TerminalOutput(CellOutput):
-    """Writes new output below headings, and progress bars below all of it."""
+    """Shows the engines' output for a ``%%px`` cell in a terminal, as it arrives.
+
+    New text is appended below headings that name the engines. Progress bars are redrawn below
+    all of it.
+    """
 
     def _show(self, displays: list[_Display], progress: int | None, *, is_last: bool) -> None:
         now_s, writer = time.monotonic(), self._writer
@@ -173,14 +192,21 @@ class TerminalOutput(CellOutput):
             self._lines.show(lines)
 
     def end(self) -> None:
-        """Remove the progress bars, and end unfinished lines."""
+        """Erase the progress bars of a ``%%px`` cell, and end unfinished lines of output.
+
+        The next text, such as the cell's values or a prompt, then starts on a clean line.
+        """
         if self._lines is not None:
             self._lines.show([])
         self._writer.end_lines()
 
 
 class NotebookOutput(CellOutput):
-    """Keeps the output of each engine together, in one display that changes."""
+    """Shows the engines' output for a ``%%px`` cell in a notebook, as it arrives.
+
+    It rewrites one display again and again, so each engine's text stays together instead of
+    being mixed with that of the others. Engines with equal text share one section.
+    """
 
     _lines: NotebookLines
     _updated_s = 0.0
@@ -197,7 +223,10 @@ class NotebookOutput(CellOutput):
             self._writer.display(*display)
 
     def end(self) -> None:
-        """Show all of the output, without the progress."""
+        """Redraw a ``%%px`` cell's display with all of its output, and no progress line.
+
+        While the engines run, long output is cut to its last lines, so this restores the rest.
+        """
         self._lines.replace(self._text(is_last=True))
 
     def _text(self, *, is_last: bool) -> str:
@@ -216,7 +245,11 @@ class NotebookOutput(CellOutput):
 
 
 def _end_of(text: str, length_max: int | None) -> str:
-    """Return the last lines of a string that is too long."""
+    """Return `text`, or "..." and its last lines if it has over `length_max` characters.
+
+    A notebook's display of a running cell is redrawn several times per second, so it shows only
+    the end of long output. None means no limit.
+    """
     if length_max is None or len(text) <= length_max:
         return text
     end = text[-length_max:]
@@ -224,7 +257,11 @@ def _end_of(text: str, length_max: int | None) -> str:
 
 
 def _bar_text(done: int, total: int, elapsed_s: float) -> str:
-    """Return a progress bar as one line of text, which changes at most once per second."""
+    """Return the terminal's progress bar for a ``%%px`` cell, as one line of text.
+
+    It says that `done` of `total` engines have finished. `elapsed_s` is cut to whole seconds,
+    so that time alone changes the line at most once per second.
+    """
     from tqdm import tqdm
 
     has_blocks = (getattr(sys.stderr, "encoding", None) or "").lower().startswith("utf")

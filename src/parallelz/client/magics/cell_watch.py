@@ -34,7 +34,11 @@ DEAD_RANK_WAIT_S = 5.0  # until MPI has ended the other ranks; Open MPI takes up
 
 
 class Interrupted(KeyboardInterrupt):
-    """A KeyboardInterrupt that a notebook shows as one line, without a traceback."""
+    """The KeyboardInterrupt of a notebook's ``%%px`` cell that the user has interrupted.
+
+    Raising it keeps the notebook from running the next cells. It is shown as one line, without
+    a traceback.
+    """
 
     def _render_traceback_(self) -> list[str]:
         return [f"KeyboardInterrupt: {self}"]
@@ -102,7 +106,12 @@ class CellWatch:
             self._result.get()
 
     def _wait(self) -> bool:
-        """Wait until all engines finish or the user gives up; return whether interrupted."""
+        """Show the cell's output until the engines finish; return whether Ctrl-C was pressed.
+
+        The first Ctrl-C interrupts the engines, and the wait goes on, unless the user has
+        chosen to send no signal. The second ends the wait, so that an engine that ignores the
+        signal cannot block the shell.
+        """
         interrupts_count = handled_count = 0
         while True:
             try:
@@ -162,12 +171,20 @@ class CellWatch:
             self._report.show(failures)
 
     def _show_all(self) -> None:
-        """Show all output so far, because a debugger writes next."""
+        """Show all held-back output of the cell, and remove the progress bar.
+
+        A task has stopped at a breakpoint and its debugger is about to open. The user should
+        see everything that was printed until then above its prompt.
+        """
         self._output.update(len(self._result) - len(self._running), is_last=True)
         self._output.end()
 
     def _interrupt(self) -> bool:
-        """Interrupt the engines; return False if they should keep running instead."""
+        """Pass the user's Ctrl-C on to the engines that run the cell, and print a note.
+
+        The option ``--signal-on-interrupt`` chooses the signal. If that is 0, send nothing and
+        return False: the engines keep running, and the caller stops waiting for them.
+        """
         signal = self._options.signal_on_interrupt
         if signal == NO_SIGNAL:
             _print_note(
@@ -187,7 +204,11 @@ class CellWatch:
         return True
 
     def _give_up(self) -> None:
-        """Say which engines are still busy, and how to free them."""
+        """Tell the user which engines still run the cell, and how to restart them.
+
+        The user has pressed Ctrl-C a second time, so the wait ends although those engines have
+        not stopped. For MPI ranks, `finish` gives the advice instead.
+        """
         if self._is_on_ranks:
             self._stuck_s, self._failures = -math.inf, []  # so `finish` gives the advice
             return
@@ -199,7 +220,12 @@ class CellWatch:
         )
 
     def _advise_on_ranks(self) -> None:
-        """Say which ranks are still busy, and how to free them. They restart only together."""
+        """Tell the user which MPI ranks still run the cell, and to stop it with ``cancel()``.
+
+        After one rank has failed or was interrupted, the others may wait for it forever in a
+        collective call. Ranks can restart only together, so the advice warns that all may lose
+        their variables.
+        """
         engines = ranges_text(int(result.engine_id) for result in self._running.values())
         variables = getattr(running_shell(), "user_ns", {})
         names = (name for name, each in [*variables.items()] if each is self._view.client)
@@ -214,7 +240,11 @@ class CellWatch:
         )
 
     def _error(self) -> Exception:
-        """Return the error of the engines that have ended."""
+        """Return the exception to raise for a ``%%px`` cell that has failed on some engine.
+
+        If other engines still run, as MPI ranks may forever, it covers only the failures so
+        far, and this does not wait.
+        """
         result = self._result
         error = result.exception() if result.ready() else result._error_so_far()
         assert error is not None

@@ -70,7 +70,12 @@ def complete_keys(shell: InteractiveShell) -> None:
 
 
 def _view_of(client: Any, index: str) -> DirectView | None:  # noqa: ANN401 - any variable
-    """Return ``client[index]`` for a client and a literal index, without running code."""
+    """Return the view ``client[index]``, whose variable names Tab should complete.
+
+    `client` is any variable of the user, and `index` is the typed text, such as ``:`` or ``0``.
+    Return None unless they are a client and a valid literal index, because pressing Tab must
+    not run the user's code.
+    """
     if not hasattr(type(client), "load_balanced_view"):
         return None
     try:

@@ -40,7 +40,11 @@ def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
 
 
 def show_all_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
-    """Restore IPython's full tracebacks, which `show_users_lines` has shortened."""
+    """Restore IPython's full tracebacks, which `show_users_lines` has shortened.
+
+    After the last client has closed, the shell should behave as it does without parallelz. An
+    exception handler that the user has installed stays.
+    """
     if shell.custom_exceptions is KINDS:
         shell.set_custom_exc((), None)
 
@@ -74,10 +78,11 @@ def _show(
 
 
 class FailureReport:
-    """Writes errors to stderr, and remembers which tracebacks it has shown.
+    """Shows the errors of a ``%%px`` cell on stderr as they arrive, each traceback once.
 
-    If errors from the same lines have different messages, the others are listed below the
-    first. So are errors beyond `CompositeError.tb_limit` different tracebacks.
+    Many engines often fail at the same line, and their tracebacks would flood the screen. If
+    errors from the same lines have different messages, the others are listed below the first.
+    So are errors beyond `CompositeError.tb_limit` different tracebacks.
     """
 
     def __init__(self, shell: object = None) -> None:
@@ -85,7 +90,11 @@ class FailureReport:
         self._shown: set[tuple[str, ...]] = set()  # frames of tracebacks
 
     def show(self, failures: Iterable[tuple[int, Exception]]) -> None:
-        """Show errors, each given with the id of its engine."""
+        """Write the errors of a cell to stderr, given as pairs of engine id and exception.
+
+        Equal errors are merged under one heading, such as ``[error:0-3]``. An error whose
+        traceback was shown before gets only one line.
+        """
         groups: dict[tuple[str, ...], dict[Failure, list[int]]] = {}
         for engine_id, error in sorted(failures, key=itemgetter(0)):
             name, message, trace, _ = Failure.of(error)
@@ -107,7 +116,11 @@ class FailureReport:
 
 
 def coloured(text: str, shell: object) -> str:
-    """Return a traceback with escape codes, if this shell of IPython uses colours."""
+    """Return the text of a traceback with syntax highlighting, as ANSI escape codes.
+
+    Tracebacks from engines arrive as plain text, unlike IPython's own. The text is unchanged if
+    the IPython `shell` is None or has colours turned off.
+    """
     if getattr(shell, "colors", "nocolor").lower() == "nocolor":
         return text
     from pygments import highlight

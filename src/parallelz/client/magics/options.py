@@ -21,7 +21,12 @@ NO_SIGNAL = "0"
 
 @dataclasses.dataclass(frozen=True)
 class CellOptions:
-    """How a cell runs and is shown. ``%pxconfig`` changes most of it for later cells."""
+    """The options of ``%%px``: on which engines a cell runs, and how its output is shown.
+
+    The fields correspond to flags such as ``--targets``, ``--block`` and ``--stream``.
+    ``%pxconfig`` sets most of them for all later cells, and the flags of one cell override
+    that.
+    """
 
     block: bool | None = None  # None: as the view
     targets: Targets = None  # None: those of the view
@@ -35,7 +40,11 @@ class CellOptions:
     out: str = ""
 
     def changed(self, given: Namespace) -> Self:
-        """Return a copy with the options that the user has given."""
+        """Return a copy of these options in which the flags of a magic's line override them.
+
+        `given` is the parsed line, where None stands for a flag that the user left out. Such
+        options keep their values, such as those from ``%pxconfig``.
+        """
         values = {name: value for name, value in vars(given).items() if value is not None}
         return dataclasses.replace(self, **values)
 
@@ -55,7 +64,10 @@ def make_parser(
 
 
 def add_running(parser: MagicArgumentParser) -> None:
-    """Add the magics' options for where and how a cell runs, such as --targets and --block."""
+    """Add the flags for where and how a cell runs, such as --targets, to a magic's parser.
+
+    ``%%px`` accepts them for one cell, and ``%pxconfig`` for all later cells.
+    """
     add = parser.add_argument
     on, off = (partial(add, action="store_const", const=value) for value in (True, False))
     add("-t", "--targets", help="the engines: all, 0, [0,1] or ::2")

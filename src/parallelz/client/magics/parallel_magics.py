@@ -106,7 +106,12 @@ class ParallelMagics:
         self._auto = AutoPx(suffix)
 
     def register(self) -> None:
-        """Register the magics in IPython, replacing earlier ones with the same names."""
+        """Make ``%px``, ``%%px`` and the related magics available in the IPython shell.
+
+        Their names end with this object's suffix. They replace earlier magics with the same
+        names, so activating another view redirects them. This also enables Tab completion from
+        the engines.
+        """
         suffix = self._suffix
         names = {
             f"px{suffix}": self.px,
@@ -124,7 +129,11 @@ class ParallelMagics:
         complete_on_engines(self._shell, f"px{suffix}", self._view, self._is_automatic)
 
     def _view(self) -> DirectView:
-        """Return the view with the targets that `pxconfig` has set."""
+        """Return a view of the engines on which ``%px`` would run code now.
+
+        That is the view of these magics, with the targets from ``%pxconfig`` if the user has
+        set any. Tab completion asks its first engine for names.
+        """
         return self._find_view()._at(self._options.targets)
 
     def _parsed(self, parser: MagicArgumentParser, line: str) -> Namespace:
@@ -158,14 +167,22 @@ class ParallelMagics:
         return self._run(code, self._options)
 
     def cell_px(self, line: str, cell: str) -> AsyncResult | None:
-        """Run a cell on the engines."""
+        """Run the code below ``%%px`` on each of the chosen engines, and show their output.
+
+        Variables that the cell assigns stay on the engines for later cells. Put options behind
+        ``%%px``, such as ``--targets 0``, or ``--noblock`` to get an AsyncResult at once.
+        """
         given = self._parsed(_PX_OPTIONS, line)
         if given.groupby is not None and given.stream is None:
             given.stream = False  # output cannot be sorted before it is complete
         return self._run(cell, self._options.changed(given))
 
     def _run(self, code: str, options: CellOptions) -> AsyncResult | None:
-        """Run code on the engines; return its result unless the call blocks."""
+        """Run the code of a ``%px`` line or ``%%px`` cell on the engines that `options` names.
+
+        If the call blocks, wait, show the output and errors, and return None. Otherwise return
+        the AsyncResult. In both cases, the result is remembered for ``%pxresult``.
+        """
         try:
             view = self._find_view()._at(options.targets)
         except IndexError as error:  # no such engine; our frames would bury the message
@@ -193,7 +210,11 @@ class ParallelMagics:
         return None if is_blocking else result
 
     def _run_here(self, code: str) -> BaseException | None:
-        """Run code in this process; return its error, which IPython has shown."""
+        """Run a cell in the user's own IPython shell as well, for ``%%px --local``.
+
+        Return its error, which IPython has already shown, or None. ``%autopx`` is paused
+        meanwhile, because it would send the cell to the engines again.
+        """
         self._auto.is_paused = True
         try:
             result = self._shell.run_cell(code)  # type: ignore[no-untyped-call]

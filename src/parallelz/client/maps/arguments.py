@@ -39,7 +39,11 @@ def check_lengths(sequences: Sequence[Iterable[object]], *, strict: bool | None)
 
 
 def length_of(sequence: Any) -> int | None:  # noqa: ANN401 - any iterable
-    """Return how many items iterating yields; None if that is not known."""
+    """Return how many items an input of a map will yield, or None if that is not known.
+
+    This does not read the input, so a generator gives None. So does a table such as a data
+    frame, whose `len` counts rows although iterating yields its columns.
+    """
     if (kind := kind_of(sequence)) and not kind.has_items:
         return None  # a table counts its rows, but yields its columns
     with contextlib.suppress(TypeError, OverflowError):

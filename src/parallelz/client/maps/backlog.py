@@ -61,7 +61,11 @@ class Backlog:
         self._unmeasured[number] = task
 
     def remove(self, number: int) -> None:
-        """Forget a task whose result has been taken."""
+        """Stop counting the task `number`, because the user's loop has taken its result.
+
+        Its bytes leave the total of waiting results, which makes room for the map to submit
+        more items.
+        """
         self._unmeasured.pop(number, None)
         self._nbytes -= self._sizes.pop(number, 0)
 

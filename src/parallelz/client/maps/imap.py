@@ -181,10 +181,12 @@ class Feed:
         self.item_count = 0
 
     def submit_next(self, count: int) -> Group | Failed | None:
-        """Submit up to `count` tasks; return None at the end of the input.
+        """Read more of a lazy map's input, and submit it as up to `count` tasks.
 
-        An error of the input is raised. If the items of a task cannot be submitted, the error
-        is returned with their numbers, and the next call goes on after them.
+        Return the `Group` from which their results can be read, or None at the end of the
+        input. An error of the input is raised. If the items of a task cannot be submitted, as
+        when one cannot be pickled, return `Failed` with the error and their numbers; the next
+        call goes on after them.
         """
         if self._alone:
             chunks = [self._alone.popleft()]
@@ -267,7 +269,12 @@ class LazyMapIterator(ResultIterator):
             self._raise_error()
 
     def __next__(self, *, is_argument: bool = False) -> ResultValue:
-        """Wait for the next result and return it."""
+        """Wait for the map's next result and return it, or raise the error of its call.
+
+        This also submits more of the input, so the loop over the results drives the map.
+        `is_argument` says that another map takes the result as its input. A failed result, or
+        one that stays on its engine's host, may then be returned as an `AsyncResult`.
+        """
         if self._items:
             return self._items.pop()
         self._read_ahead()
@@ -327,7 +334,11 @@ class LazyMapIterator(ResultIterator):
                 yield AsyncResult(self._connection, [(group.submission, place)], is_single=True)
 
     def _echo_at_end(self, submission: Submission, place: int) -> None:
-        """Show the output of a task that nobody here waits for, as soon as it has ended."""
+        """Arrange for the output of the task at index `place` to be shown when it has ended.
+
+        Output normally appears when a result is taken. This task's result goes straight to
+        another map, so its output would otherwise never appear.
+        """
         once = iter([partial(self._echo.add, submission, place)])  # two threads may look
         call = self._connection.callbacks.call
 
@@ -342,8 +353,9 @@ class LazyMapIterator(ResultIterator):
     def _display_with(self, wait: Callable[[Callable[[], bool]], object], show: Show) -> None:
         """Replace how this iterator waits for results and shows the output of their tasks.
 
-        `wait` blocks until the function that it gets returns True. `show` gets a submission and
-        the index of a task in it.
+        That lets `LoopDisplay` draw a progress bar and live output during the wait. `wait`
+        blocks until the function that it gets returns True. `show` gets a submission and the
+        index of a task in it.
         """
         self._wait, self._show = wait, show
 
@@ -365,7 +377,11 @@ class LazyMapIterator(ResultIterator):
         return not (self._items or self._pending) and self._error is None
 
     def _unfinished(self) -> Iterator[tuple[TaskRef, range]]:
-        """Yield the tasks that have not ended, each with the numbers of its items."""
+        """Yield the map's submitted tasks that have not ended, to watch or cancel them.
+
+        Each entry is a pair: the task as ``(submission, index)``, and the positions of its
+        items in the map's input.
+        """
         for group, place in self._pending.values():
             if group.submission.is_pending(place):
                 first = group.first_item + sum(group.lengths[:place])
@@ -441,7 +457,11 @@ class LazyMapIterator(ResultIterator):
     # -- the results -----------------------------------------------------------------------
 
     def _has_next(self) -> bool:
-        """Return whether the next result has arrived."""
+        """Return whether the loop can take another task's result without waiting.
+
+        In an ordered map, the oldest task that has not been taken must have ended. In an
+        unordered map, any such task will do.
+        """
         if not self._is_ordered:
             while self._arrived and self._arrived[0] not in self._pending:
                 self._arrived.popleft()

@@ -44,7 +44,11 @@ class LoopDisplay:
             self._bar.hide()
 
     def finish(self) -> None:
-        """Say how much of the tasks' printed output was left out, when the loop has ended."""
+        """Tell the user how much of the tasks' printed output was not shown, if any.
+
+        Only a limited amount is shown, so that a long map cannot flood the terminal. Call this
+        when the loop over the results has ended.
+        """
         self._echo.finish()
 
     def _wait(self, is_done: Callable[[], bool]) -> None:

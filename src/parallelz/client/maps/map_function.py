@@ -66,7 +66,11 @@ class MapFunction:
 
     @cached_property
     def changes(self) -> ModuleChanges | None:
-        """What the program has changed in its modules. None: the map does not bring that."""
+        """What the program has changed in its own modules, such as a global that it has set.
+
+        Engines import those modules themselves and would miss the changes, so they travel with
+        the map's function. None means that this map sends none.
+        """
         if not (self.mode.module_changes and user_modules.current().sources):
             return None
         function, sequences, linter = self._function, self.sequences, self.connection.linter
@@ -85,15 +89,20 @@ class MapFunction:
         return changes if changes.has_any() or definitions.has_patched else None
 
     def with_changes(self) -> Any:  # noqa: ANN401 - any callable
-        """Return the function to submit, including the changes to the user's modules.
+        """Return the map's function to submit, with what the program changed in its modules.
 
-        If there are changes to send, the function is pickled now, and the result is a `Fixed`.
-        Otherwise the result is `sent`.
+        Engines import those modules themselves, and would miss a global that the program has
+        set there. If there are such changes, the function is pickled with them now, and the
+        result is that pickle, a `Fixed`. Otherwise it is the callable `sent`.
         """
         return self.sent if self.changes is None else self.fixed(self.sent)
 
     def definition_of(self, function: Function) -> Definition:
-        """Pickle the map's function, or a wrapper of it, with the changes to modules."""
+        """Pickle the map's function, or a wrapper of it, into the form that engines load.
+
+        The `Definition` includes what the program has changed in its own modules, such as
+        globals that it has set, because engines would not get that by importing them.
+        """
         mode = self.mode
         if mode.engine_state and self.changes is None:
             mode = mode._replace(module_changes=False)  # so the linter warns of changes

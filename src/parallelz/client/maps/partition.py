@@ -29,7 +29,11 @@ Sliceable = Any
 
 
 def check_chunksize(chunksize: SupportsIndex) -> int:
-    """Check a number of items per task, and return it."""
+    """Return a map's `chunksize`, the number of items per task, as a plain int.
+
+    Raise ValueError unless it is an integer of at least 1, so that the user learns of a wrong
+    value before any task is submitted.
+    """
     size = integer_of(chunksize)
     if size is None or size < 1:
         raise ValueError(f"chunksize must be 1 or more, not {chunksize!r}")
@@ -37,7 +41,10 @@ def check_chunksize(chunksize: SupportsIndex) -> int:
 
 
 def check_iterable(sequences: Sequence[object]) -> None:
-    """Check that a function can be mapped over these arguments. Does not start to read them.
+    """Check that each input of a map is iterable, without starting to read it.
+
+    This catches a constant that the user meant for every call, as in ``map(f, items, 3)``,
+    before any task is submitted.
 
     Raises
     ------
@@ -57,7 +64,11 @@ def check_iterable(sequences: Sequence[object]) -> None:
 
 
 def check_sequences(method: str, sequences: Sequence[object]) -> None:
-    """Raise ValueError if a map has no sequences, and TypeError if one is not iterable."""
+    """Raise ValueError if a map has no sequences, and TypeError if one is not iterable.
+
+    So a mistake such as ``map(f)`` or ``map(f, 3)`` fails before any task is submitted.
+    `method` is the name that the user has called, such as "imap", for the message.
+    """
     if not sequences:
         raise ValueError(f"{method} needs at least one sequence")
     check_iterable(sequences)
@@ -153,7 +164,10 @@ def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
 
 
 def as_sliceable(sequence: Iterable[object]) -> Sliceable:
-    """Return an object with slices: the sequence itself, or a list of its items.
+    """Return `sequence` in a form that can be cut into one part for each engine.
+
+    An object with a length and slices, such as a list or an array, is returned itself. Any
+    other iterable, such as a generator, is read into a list.
 
     Raises
     ------
@@ -172,7 +186,11 @@ def as_sliceable(sequence: Iterable[object]) -> Sliceable:
 
 
 def _is_scalar(candidate: object) -> bool:
-    """Return whether an object is a 0-d array, which only claims to be iterable."""
+    """Return whether an object is an array without dimensions, such as ``np.array(3)``.
+
+    It has the methods of a sequence, but iterating over it fails. So it must be refused as the
+    input of a map, like a plain number.
+    """
     return getattr(candidate, "ndim", 1) == 0
 
 

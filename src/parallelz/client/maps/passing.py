@@ -266,7 +266,11 @@ class _Plan(Sharing):
 
     @property
     def _count_min(self) -> int:
-        """How many items must share a value before it is cheaper to send it once per host."""
+        """How many items of the map must refer to a value before it is sent separately.
+
+        Such a value travels once to each host instead of inside each item, which pays only if
+        more items share it than there are hosts.
+        """
         return max(len(self._hosts) + 1, COUNT_MIN)
 
     @property

@@ -95,7 +95,11 @@ def _windows(sequence: Iterable[object], engine_count: int) -> Iterator[list[Res
 
 
 def _bytes_of(item: object) -> int:
-    """Estimate the memory of an item and of what is right inside it."""
+    """Estimate the bytes of an item, including the direct members of a list, tuple or dict.
+
+    A reduction uses this to decide how many items of an iterator it can read into memory at a
+    time.
+    """
     inside = (
         item.values() if type(item) is dict else item if type(item) in (list, tuple) else ()
     )

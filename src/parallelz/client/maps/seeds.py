@@ -48,7 +48,11 @@ class Streams:
         self._recorded: tuple[TaskOptions | None, TaskOptions] | None = None
 
     def columns(self, sequences: Sequence[Iterable[object]]) -> tuple[Iterable[object], ...]:
-        """Return the sequences of a map, followed by the indices and the seed of each item."""
+        """Return the inputs of a map with two more appended: stream indices and the seed.
+
+        Each item's call thus gets them as its last two arguments. The engine derives the item's
+        own reproducible random numbers from them.
+        """
         return *sequences, self.indices, itertools.repeat(self.seed)
 
     def seeded(self, call: Call, index: object) -> Call:
@@ -60,12 +64,20 @@ class Streams:
         return kind | SEEDED, (*args, index, self.seed), kwargs
 
     def seeded_by_last(self, call: Call) -> Call:
-        """Return the call with the seed appended; its last argument is its stream's index."""
+        """Return `call` with the seed appended, so that its random numbers are reproducible.
+
+        Its last argument must already be the index of its random stream, as in a lazy map,
+        which reads the indices along with the items. For other calls, use `seeded`.
+        """
         kind, args, kwargs = call
         return kind | SEEDED, (*args, self.seed), kwargs
 
     def seeded_next(self, call: Call) -> Call:
-        """Return a single call with the seed and the index of the next unused random stream."""
+        """Return `call` with the index of the next unused random stream and the seed appended.
+
+        This is for calls that are submitted one by one, outside a map. Each gets different
+        random numbers, which repeat if the program submits in the same order again.
+        """
         return self.seeded(call, next(self.calls))
 
     def recorded(self, options: TaskOptions | None) -> TaskOptions:
@@ -88,7 +100,11 @@ class Streams:
 
 
 def streams_of(seed: object) -> Streams | None:
-    """Return the random streams for the option ``seed``, or None if that is None."""
+    """Convert the user's option ``seed`` to `Streams`, which make random numbers repeatable.
+
+    None means no seeding, and is returned unchanged, as is a `Streams`. Raise TypeError or
+    ValueError unless the seed is a non-negative integer or a tuple of them.
+    """
     return seed if seed is None or isinstance(seed, Streams) else Streams(seed)
 
 

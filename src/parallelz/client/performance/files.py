@@ -21,8 +21,10 @@ background:light-dark(#fff,#0d1117);color:light-dark(#1f2328,#e6edf3)}"""
 
 
 def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
-    """Return `path`; if its suffix promises another format, warn and append the right one.
+    """Return the path to which a report or trace is written, given the user's `path`.
 
+    `suffixes` are those that suit the content, and `what` names it, such as "report". If `path`
+    promises another format, warn and append the first suffix: "run.pdf" becomes "run.pdf.html".
     An error would be worse: it would end a script that may not have saved its results yet.
     """
     asked = Path(os.path.expanduser(path))
@@ -38,9 +40,10 @@ def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
 
 
 def html_page(title: str, body: str, style: str = "") -> str:
-    """Return a self-contained page in the colour scheme of the reader's system.
+    """Wrap `body` in a complete HTML page, such as for a performance report or a profile.
 
-    `body` and `style` are HTML and CSS; the title is escaped.
+    The page is self-contained, so it works offline, and follows the light or dark colour scheme
+    of the reader's system. `body` and `style` are HTML and CSS; the title is escaped.
     """
     name = html.escape(title)
     return (

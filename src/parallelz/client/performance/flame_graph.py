@@ -43,7 +43,11 @@ class Node:
     callees: dict[tuple[str, str], Node] = field(default_factory=dict)
 
     def add(self, frames: Sequence[Frame], seconds: float) -> None:
-        """Add the time of one stack, whose outermost call comes first."""
+        """Add one sampled call stack, which lasted `seconds`, to the tree below this node.
+
+        `frames` has the outermost call first. Each call on that path gets a node if it has
+        none, and gains the time, which sets the width of its box in the flame graph.
+        """
         node = self
         node.seconds += seconds
         for frame in frames:
@@ -52,7 +56,11 @@ class Node:
             node.seconds += seconds
 
     def boxes(self) -> Iterator[tuple[float, int, Node]]:
-        """Yield the start of each box as a share of the width, its depth and its node."""
+        """Yield where to draw each box of the flame graph that has this node as its root.
+
+        Each entry has the box's left edge as a share of the whole width, its row (the depth of
+        the call), and its node. Boxes that would be too narrow to see are left out.
+        """
         todo = [(0.0, 0, self)]
         while todo:
             start, depth, node = todo.pop()

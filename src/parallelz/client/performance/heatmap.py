@@ -31,9 +31,11 @@ FAILED_COLUMNS_MIN = 3  # so that a short task is visible
 
 
 def colors_of(run: PastRun) -> dict[str, str]:
-    """Return colours for the functions that took the most time, in the order of their starts.
+    """Return a colour for each function that took much time in a run, for its timeline.
 
-    The dashboard has the same rule, in which a function keeps its colour while the run goes on.
+    There are only a few colours, so the functions with the most time get them, in the order of
+    their starts. The dashboard has the same rule, in which a function keeps its colour while
+    the run goes on.
     """
     spent: dict[str, float] = {}  # in the order of their starts, as the tasks are
     for task in run.tasks:
@@ -43,9 +45,10 @@ def colors_of(run: PastRun) -> dict[str, str]:
 
 
 def picture_of(run: PastRun, colors: Mapping[str, str]) -> str:
-    """Return the picture as a data URL of a PNG.
+    """Draw the timeline of a performance report, and return it as a data URL of a PNG.
 
-    A column has the colour of the function that ran longest in it, and is paler if the engine
+    It has a row of pixels for each engine, and a column for each moment. A pixel has the
+    colour, from `colors`, of the function that ran longest in it, and is paler if the engine
     was idle for a part of it. Failed tasks are drawn over all others.
     """
     column_s = (run.end_s - run.start_s) / COLUMNS_COUNT or 1.0

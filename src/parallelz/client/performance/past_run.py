@@ -51,13 +51,20 @@ _item_of = itemgetter(*ITEM_KEYS)
 
 
 class Presence(NamedTuple):
-    """The Unix times at which an engine joined and left; infinite if unknown or not yet."""
+    """The Unix times at which an engine joined and left the cluster.
+
+    A report needs them so that an engine does not count as idle while it was absent. A time is
+    infinite if it is unknown, or if the engine has not left.
+    """
 
     joined_s: float = -math.inf
     left_s: float = math.inf
 
     def within_s(self, start_s: float, end_s: float) -> float:
-        """Return for how long the engine was present between two times."""
+        """Return for how many seconds between two Unix times the engine was in the cluster.
+
+        A report compares the engine's running time with this, to tell how busy it was.
+        """
         return max(min(self.left_s, end_s) - max(self.joined_s, start_s), 0.0)
 
 
@@ -75,7 +82,11 @@ def presence_of(change: EngineChange | None, first_task_s: float) -> Presence:
 
 
 class PastEngine(NamedTuple):
-    """An engine that ran tasks."""
+    """Identifies an engine that ran tasks, so that a report or trace can group them by it.
+
+    It comes from the history, so the engine may be gone. `number` is the engine id that users
+    see, and `uuid` tells apart engines of different runs that had the same id.
+    """
 
     uuid: str
     number: int
@@ -86,7 +97,11 @@ _engine = functools.lru_cache(4096)(PastEngine)  # so that tasks share them
 
 
 class PastTask(msgspec.Struct, gc=False):  # there may be millions
-    """A task that ran. All times are Unix times by the clock of the controller."""
+    """The times, sizes and outcome of one finished task, for a performance report or trace.
+
+    They come from the history. All times are Unix times by the clock of the controller, so that
+    tasks on different hosts can be compared.
+    """
 
     id: TaskId
     function: str
@@ -120,7 +135,7 @@ class PastRun(NamedTuple):
 
 
 def read_run(connection: Connection, chosen: Chosen) -> PastRun:
-    """Return what the history knows about tasks.
+    """Read from the history when and where tasks ran, for a performance report or trace.
 
     Parameters
     ----------
@@ -149,7 +164,11 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
 
 
 def _named_records(connection: Connection, task_ids: Sequence[TaskId]) -> Iterator[Record]:
-    """Yield the records of tasks; raise KeyError if one is not known."""
+    """Yield the history's records of the tasks that the user chose for a report or trace.
+
+    For very many ids, it scans all tasks of their clients and filters them here, which costs
+    less than asking for each id. Raise KeyError if a task is not known.
+    """
     wanted = dict.fromkeys(task_ids, True)
     if len(wanted) > IDS_COUNT_MAX:  # pages of their clients cost less than so many ids
         query = {"client_uuid": {"$in": [*{*map(session_of, wanted)}]}}
@@ -237,10 +256,11 @@ def _tasks(record: Record, items: Iterable[Row]) -> Iterator[PastTask]:
 
 
 def _correct_clocks(tasks: list[PastTask]) -> None:
-    """Correct clocks of hosts that differ from that of the controller.
+    """Shift the tasks' times, in place, on hosts whose clocks differ from the controller's.
 
-    A task cannot start before it has arrived at the controller, and its result cannot arrive
-    there before it has ended.
+    A report or trace would otherwise show events in an impossible order. The offset of a host
+    is estimated from two rules: a task cannot start before it has arrived at the controller,
+    and its result cannot arrive there before it has ended.
     """
     early_s: defaultdict[str, float] = defaultdict(float)
     late_s: defaultdict[str, float] = defaultdict(float)

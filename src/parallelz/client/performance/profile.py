@@ -21,12 +21,15 @@ SHARE_MIN = 0.01  # of what is shown in the table
 
 
 class Profile:
-    """Where engines spent their time while they were watched.
+    """The result of sampling the engines' call stacks: where their tasks spent the time.
+
+    Use it to find the slow lines of your code. It prints as a table, and a notebook shows it as
+    a flame graph.
 
     Attributes
     ----------
     seconds
-        How long they were sampled.
+        How long the engines were sampled.
     by_engine
         The samples of each engine: each distinct stack, and how long it lasted.
     """
@@ -37,17 +40,29 @@ class Profile:
 
     @property
     def busy_s(self) -> float:
-        """How long the engines ran tasks, summed over all engines."""
+        """The seconds in which the engines ran tasks during the profile, summed over engines.
+
+        Divide it by `seconds` and the number of engines to see how busy they were. Additional
+        threads of a task do not count.
+        """
         return sum(stack.seconds for stack, _ in self._stacks() if not stack.thread)
 
     def _stacks(self) -> Iterator[tuple[Stack, list[Frame]]]:
-        """Yield the stacks of all engines with their frames, the outermost first."""
+        """Yield each sampled call stack of all engines, as a pair of the stack and its frames.
+
+        A `Stack` has its duration, but only indices into its engine's table of frames. This
+        looks them up, the outermost call first, so that time can be summed by line or function.
+        """
         for found in self.by_engine.values():
             for stack in found.stacks:
                 yield stack, [found.frames[place] for place in stack.frames]
 
     def lines(self) -> dict[Frame, float]:
-        """Return the seconds spent at each line of your own code, with all that it calls."""
+        """Return the seconds spent at each line of your own code, the slowest line first.
+
+        A line includes the time in the libraries that it calls. If it calls more of your own
+        code, that time counts for the innermost of your lines instead.
+        """
         spent: Counter[Frame] = Counter()
         for stack, frames in self._stacks():
             if own := [frame for frame in frames if frame.is_own]:
@@ -140,7 +155,11 @@ def _whole(stacks: Stacks, seconds: float) -> Stacks:
 
 
 def _module(frame: Frame) -> str:
-    """Return a file name without the directory in which packages are installed."""
+    """Return a short name for the file of a library's frame, for the table of a profile.
+
+    That is the path below ``site-packages``, such as ``numpy/linalg/_linalg.py``, or else the
+    last two parts of the path.
+    """
     parts = PurePath(frame.file).parts
     for name in ("site-packages", "dist-packages"):
         if name in parts:
