@@ -71,7 +71,11 @@ _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
 class Verdict(enum.Enum):
-    """The state of a peer whose connection broke."""
+    """What the controller finds out about a peer's process after its connection broke.
+
+    It decides how long to wait for the peer: a dead one is dropped soon, and a stopped one gets
+    extra time. `AWAY` means that it seems to run or is on another host, so it may reconnect.
+    """
 
     DEAD = "dead"
     STOPPED = "stopped by a signal"
@@ -80,7 +84,10 @@ class Verdict(enum.Enum):
 
 
 def judge(peer: PeerInfo, host_id: str) -> Verdict:
-    """Return the state of a peer. On other hosts it is always `AWAY`.
+    """Return whether a disconnected peer's process is dead, stopped, traced or only away.
+
+    The controller decides by this how long to wait for it. `host_id` is that of the
+    controller's host; a process on another host cannot be inspected, and is always `AWAY`.
 
     libzmq answers heartbeats in a thread of its own. So a connection breaks if the process has
     ended or is stopped, or if the network fails, but not if user code holds the GIL.
@@ -160,7 +167,12 @@ class Membership:
     # -- coming ----------------------------------------------------------------------------
 
     def greet_stranger(self, arrival: Arrival, now_s: float) -> None:
-        """Answer a message from a connection without a known peer."""
+        """Handle a message that has arrived on a connection without a known peer.
+
+        A hello, the request to join, goes to `greet`. Any other valid message comes from a peer
+        that believes it is still admitted, as after a restart, so it is asked to say hello
+        again. Undecodable data is logged and dropped.
+        """
         try:
             envelope = _decode_greeting(arrival.first)
         except DECODE_ERRORS as error:
@@ -186,7 +198,13 @@ class Membership:
             self.greet_stranger(arrival, now_s)
 
     def greet(self, hello: Hello, arrival: Arrival, now_s: float) -> None:
-        """Admit a peer, or tell it why not."""
+        """Answer the `hello` with which a process asks to join the cluster or to reconnect.
+
+        A peer with a wrong token or version, for example, is refused and told why. After a
+        restart, it may have to wait. Otherwise it is welcomed, and gets the messages that it
+        has missed. An engine joins the scheduler once both its links are connected. `arrival`
+        identifies the connection.
+        """
         self._note_breaks()  # the system reuses file descriptors of broken connections
         line = self._router.line_of(arrival)
         objection = self._refusal_reason(hello, line)
@@ -278,7 +296,11 @@ class Membership:
         return 2 * len(sessions) + near_count < left_count
 
     def _engines(self) -> list[EngineInfo]:
-        """Return the engines that are present or expected to return."""
+        """Return the engines that are present or expected to return.
+
+        A client gets this list when it connects, so that it knows which engines it can use.
+        Engines that were told to exit, or have announced their exit, are left out.
+        """
         return [
             session.engine
             for session in self._sessions.by_engine.values()
@@ -338,10 +360,13 @@ class Membership:
     # -- going -----------------------------------------------------------------------------
 
     def begin_turn(self, *, has_breaks: bool) -> None:
-        """Note which connections broke before this turn, without consequences yet.
+        """Note which connections have broken, at the start of a turn of the controller's loop.
 
         A broken connection may have delivered many unread messages, such as the last
         submissions of a client that has left. They are handled first.
+
+        `has_breaks` says whether the socket has reported any. They are dropped only later, by
+        `drop_broken_lines`.
         """
         self._broken_fds.clear()
         if has_breaks:
@@ -365,7 +390,12 @@ class Membership:
             self.broken_lines[routing_id] = self._arrival_count
 
     def drop_broken_lines(self, now_s: float) -> None:
-        """Drop broken connections whose messages have all been read."""
+        """Drop broken connections whose messages have all been read.
+
+        Dropping one earlier would lose messages, such as the last submissions of a client that
+        has exited. The controller then checks whether the peer has died, and starts the grace
+        period in which it may reconnect.
+        """
         if not self.broken_lines:
             return
         # libzmq reads connections in turn: one that is silent for a whole round is empty.
@@ -381,7 +411,12 @@ class Membership:
                 self._suspect(link.session, now_s)
 
     def _suspect(self, session: Session, now_s: float) -> None:
-        """Find out why a connection broke, and how long to wait for its peer."""
+        """Check the process of a peer whose connection broke, and set when to give it up.
+
+        An engine gets no tasks meanwhile. A dead one is only awaited until its supervisor
+        reports, and a stopped one for longer than usual. `check_timers` drops the peer unless
+        it has reconnected by then.
+        """
         verdict = self._judge(session.peer, self._host_id)
         logger.info("= a connection to %r broke: it is %s", session, verdict.value)
         session.is_stopped = verdict in (Verdict.STOPPED, Verdict.TRACED)
@@ -413,7 +448,12 @@ class Membership:
                 self.pauses.note_stopped_client(session, now_s)
 
     def _report_wait_s(self, dead: Session) -> float:
-        """Return how long to wait for a supervisor to report why a peer has died."""
+        """Return how long to wait for a supervisor to report why a peer has died.
+
+        Only the supervisor, the process that started an engine, knows the cause and which tasks
+        had started. Without its report, all tasks on the engine count as started. The wait is 0
+        if `dead` has no supervisor, and longest if that is connected.
+        """
         if not dead.is_supervised:
             return 0.0
         supervisor = self._sessions.supervisor_of(dead)
@@ -421,13 +461,22 @@ class Membership:
         return CONNECTED_SUPERVISOR_GRACE_S if is_connected else SUPERVISOR_GRACE_S
 
     def _is_running_again(self, session: Session) -> bool:
-        """Whether a stopped peer runs again or is held by a debugger."""
+        """Return whether a peer that was stopped, as by Ctrl-Z, is now in any other state.
+
+        It may run again, be held by a debugger, or have exited. When its grace period is over,
+        such a peer is judged again and gets a fresh period, instead of being dropped.
+        """
         return session.is_stopped and (
             self._judge(session.peer, self._host_id) is not Verdict.STOPPED
         )
 
     def expect(self, session: Session, now_s: float) -> None:
-        """Start waiting for a peer to return after a restart of the controller."""
+        """Start waiting for a peer to return after a restart of the controller.
+
+        If the client or engine has not reconnected when its grace period is over, it is
+        dropped, so that tasks do not wait for it for ever. The period is short for an engine
+        whose process is known to have exited.
+        """
         cause = "it did not come back after the restart"
         if session.role == "client":
             grace_s = self.limits.client_grace_s
@@ -438,7 +487,11 @@ class Membership:
         self._suspects[session.id] = (now_s + grace_s, cause, session)
 
     def _give_up(self, session: Session, cause: str, now_s: float) -> None:
-        """Give up a peer that may still live. If it is connected, ask it to say hello again."""
+        """Drop a peer whose grace period is over, although its process may still be running.
+
+        The tasks of an engine are retried or fail with `cause`. Any peer but the recorder may
+        join again later; if it still has a connection, it is asked to say hello again.
+        """
         routes = [link.routing_id for link in session.links if link.routing_id is not None]
         if session.role == "recorder":
             self._recording.give_up(session.peer.pid)
@@ -504,7 +557,11 @@ class Membership:
             self._stop_waiting_for(session, now_s)
 
     def _keep_arguments(self, client: Session) -> None:
-        """Store the large arguments of a client that is gone; warn others if that fails."""
+        """Write the large arguments of a departed client's unfinished tasks to the disk.
+
+        The history lacks them, and the client cannot send them again, so these tasks would
+        otherwise be lost if the controller restarts. Other users are warned if that fails.
+        """
 
         def tell(complaint: str) -> None:
             if complaint:
@@ -516,7 +573,12 @@ class Membership:
         self._tasks.keep_arguments(client.id, tell)
 
     def _stop_waiting_for(self, supervisor: Session, now_s: float) -> None:
-        """Stop waiting for the reports of a lost supervisor about its dead engines."""
+        """Stop waiting for the reports of a lost supervisor about its dead engines.
+
+        The controller delays the loss of a dead engine until its supervisor says why it died.
+        That report cannot come any more, so these engines are dropped at the next check, and
+        their tasks are retried or fail.
+        """
         for session_id in supervisor.children:
             child = self._sessions.by_id.get(session_id)
             if child is not None:
@@ -528,7 +590,11 @@ class Membership:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when to check the peers whose connection is broken; None if there are none."""
+        """Return when the controller's loop must next call `check_timers`; None if it need not.
+
+        That is at once if new engines have been recorded and may take tasks. Otherwise it is
+        the next check of the peers whose connection is broken.
+        """
         if self._recorded:
             return 0.0  # now
         if not self._suspects:
@@ -536,7 +602,12 @@ class Membership:
         return min(self._check_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
 
     def check_timers(self, now_s: float) -> None:
-        """Drop peers whose grace period is over or whose process has ended."""
+        """Drop peers whose grace period is over or whose process has ended.
+
+        So the tasks of an engine that does not reconnect are finally retried or fail. Peers
+        that are only paused get more time. This also lets new engines take tasks once the
+        history has recorded them.
+        """
         while self._recorded:
             session = self._recorded.pop(0)
             session.is_recorded = True

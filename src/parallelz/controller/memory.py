@@ -19,7 +19,10 @@ REUSED_BYTES = 8 * 1024 * 1024
 
 
 def reuse_memory() -> None:
-    """Keep some freed memory for later messages; new pages take longer than filling them.
+    """Make the C library keep some freed memory, so that later messages can reuse it.
+
+    Getting new pages from the system takes longer than filling them. Allocating and freeing one
+    large block is enough to make glibc keep that much.
 
     `give_back_memory` returns it, except for what ZeroMQ's thread has freed.
     """
@@ -28,13 +31,22 @@ def reuse_memory() -> None:
 
 
 def give_back_memory() -> None:
-    """Return free memory to the system. Takes milliseconds if few objects are alive."""
+    """Collect garbage, and make the C library return its free memory to the system.
+
+    Otherwise an idle controller would keep over 100 MB after a million tasks, perhaps on a
+    shared login node. This takes milliseconds if few objects are alive.
+    """
     gc.collect()
     find_malloc_trim()(0)
 
 
 class MemoryReturn:
-    """Returns freed memory to the system after a burst of many tasks or much data."""
+    """Returns freed memory to the system after a burst of many tasks or much data.
+
+    Python and the C library would keep it, so an idle controller would stay large, perhaps on a
+    shared login node. It acts only after the burst, because collecting garbage is slow while
+    many tasks are live.
+    """
 
     def __init__(self) -> None:
         self._peak_count = 0
@@ -42,7 +54,13 @@ class MemoryReturn:
         self._due_s: list[float] = []
 
     def update(self, live_count: int, received_bytes: int, now_s: float) -> None:
-        """Update how many tasks are live and how much has arrived; return memory if due."""
+        """Watch the controller's load, and return freed memory to the system after a burst.
+
+        A burst is over when `live_count`, the number of unfinished tasks, has fallen to an
+        eighth of a high peak. It also counts if the running total `received_bytes` has grown by
+        16 MiB. Memory is returned 1 s and 10 s later, so that an idle controller does not stay
+        large.
+        """
         if live_count > self._peak_count:
             self._peak_count = live_count
         if self._peak_count >= WAVE_COUNT_MIN and live_count * EBB < self._peak_count:

@@ -39,7 +39,12 @@ class Outbox:
         self.ack_by_s = self._ack_check_s = 0.0
 
     def flush(self, now_s: float) -> None:
-        """Send the queued messages, and acknowledgements if they are due."""
+        """Send the messages that are queued for peers, and acknowledgements if they are due.
+
+        All messages for one link go out together, which costs less than sending each at once.
+        Links without a connection keep theirs. Once many large buffers have been sent in this
+        turn, further ones wait, so that they do not delay small messages.
+        """
         if self._dirty:
             links = list(self._dirty)
             self._dirty.clear()
@@ -65,7 +70,11 @@ class Outbox:
             self._send_acks(now_s)
 
     def _send_acks(self, now_s: float) -> None:
-        """Send acknowledgements on their own if there are many, or if they have waited long."""
+        """Send acknowledgements on their own if there are many, or if they have waited long.
+
+        An acknowledgement normally travels with the next message to its peer. Without such
+        traffic, the peer would have to keep its copies of the messages that it has sent.
+        """
         is_due = now_s >= self.ack_by_s
         for link in list(self._to_ack):
             self._send_ack(link, 1 if is_due else UNSENT_ACKS_MAX)

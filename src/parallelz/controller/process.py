@@ -37,7 +37,13 @@ GC_THRESHOLDS = (100_000, 50, 100)  # there are many live tasks, but no referenc
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run a controller with the arguments of `controller_parser`; return the exit status."""
+    """Run a controller with the arguments of `controller_parser`; return the exit status.
+
+    This is the body of the controller's process. It checks the options, sets up the log, reads
+    the cluster's secrets, starts the recorder if there is a history, and serves until the
+    cluster stops. The status is 2 for an unknown scheme or store, and 1 if another cluster has
+    replaced this one.
+    """
     options = from_json(args.options, ControllerOptions)
     try:
         scheme = find_scheme(options.scheduler.scheme)
@@ -98,7 +104,12 @@ def find_scheme(name: str) -> type[Room]:
 def recorder_command(
     args: argparse.Namespace, history: HistoryOptions, secrets: ClusterSecrets
 ) -> list[str]:
-    """Return the command line of the recorder of a controller with these arguments."""
+    """Return the command line that starts the recorder, the process that writes the history.
+
+    It names the database and the log file that follow from the controller's own `args`, the
+    `history` options, and the controller's pid, so that the recorder exits with it. `secrets`
+    only yield the key of this run; they do not appear in the command.
+    """
     database = settings.database_file(args.profile_dir, args.cluster_id)
     copied = [] if args.log_file is None else ["--log-file", str(args.log_file)]
     return [

@@ -45,7 +45,11 @@ ERROR_LENGTH_MAX = 500  # so that it fits into the pipe, which is read only afte
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Return the parser of the arguments that the controller gives."""
+    """Return the parser for the command line of the recorder, which writes the history.
+
+    The controller starts that process. The arguments say which database to use, under which
+    names to record the cluster, and the controller's pid, so that the recorder exits with it.
+    """
     parser = argparse.ArgumentParser(prog="parallelz.recorder")
     parser.add_argument("--options", default="{}", help="`HistoryOptions` as JSON")
     parser.add_argument("--path", type=Path, required=True, help="of the SQLite database")
@@ -57,7 +61,12 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Record until the controller says goodbye or is gone; return the exit status."""
+    """Run the recorder, the process that writes the cluster's history to its database.
+
+    It reads the secret connection info from standard input, and then stores the controller's
+    records and answers queries. Return the exit status: 0 if the controller has said goodbye or
+    never sent that info, and 1 if it is gone or has refused the recorder.
+    """
     # Ignore Ctrl-C, which reaches all processes of a terminal. The controller says when to end.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _end_with_parent()
@@ -138,7 +147,11 @@ def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool
 
 
 def _receive(link: PeerLink[Message]) -> tuple[list[Message], list[Buffer]]:
-    """Return the messages that have arrived, and all their frames."""
+    """Return the messages that the recorder has got from the controller, and their buffers.
+
+    The large buffers (frames) of all messages come in one flat list, in order. One call reads
+    only about as much as one database transaction writes.
+    """
     items = link.receive(ENVELOPES_MAX)
     return [message for message, _ in items], [frame for _, own in items for frame in own]
 

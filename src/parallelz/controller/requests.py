@@ -89,7 +89,11 @@ MEASURING_PERIOD_S = 5.0
 
 
 class _Order(NamedTuple):
-    """A request whose reply waits for engines."""
+    """A client's request, such as to clear engines, whose reply waits for those engines.
+
+    `waiting` has the engines that have neither answered nor died yet. When it is empty, the
+    client gets its reply: the error `loss` if that is set, and otherwise success.
+    """
 
     client: Session
     request_id: int
@@ -124,7 +128,12 @@ class Requests:
     def handle(  # noqa: C901 - one arm for each kind of message
         self, session: Session, message: Message, buffers: Sequence[Buffer], now_s: float
     ) -> None:
-        """Pass on what another peer has to tell clients, or carry out a client's request."""
+        """Carry out a client's control request, or forward another peer's message to a client.
+
+        Requests, such as to abort tasks or to show the queues, do not wait behind tasks.
+        Forwarded messages are live output, widgets, debugger output, and the answers of engines
+        or the recorder to earlier requests. `session` is the sender.
+        """
         match message:
             case LiveOutput():
                 self._show_live(session, message)
@@ -308,7 +317,12 @@ class Requests:
                 return self._overview(now_s)
 
     def _clients(self, now_s: float, *, with_stuck: bool) -> list[str]:
-        """Return the clients that are connected or have tasks."""
+        """Return the ids of the clients that are connected or have unfinished tasks.
+
+        A cluster that stops when it is unused asks for this. Clients inside engines count only
+        if they have tasks. Without `with_stuck`, a disconnected client does not count if its
+        tasks are stuck, because no engine can run them. An id may appear twice.
+        """
         # An engine keeps its client for actors when its tasks have ended.
         engines = {(e.peer.host_id, e.peer.pid) for e in self._sessions.by_engine.values()}
         clients = self._sessions.of_role("client")
@@ -318,7 +332,12 @@ class Requests:
         return [*connected, *active]
 
     def _overview(self, now_s: float) -> Overview:
-        """Return the core's overview with what only the controller knows."""
+        """Return a snapshot of the cluster's state, for a client that displays or monitors it.
+
+        It adds to the scheduler's summary what only the controller knows: its pid, trouble with
+        the history, bytes received, the CPU and memory use of engines, the progress of maps,
+        and the large data on hosts.
+        """
         state = overview(self._scheduler, now_s, self._client_of)
         functions, maps = self._tasks.progress(now_s)
         return structs.replace(
@@ -349,14 +368,22 @@ class Requests:
         return f"{sentence}. But {silence}" if silence else sentence
 
     def _client_of(self, session_id: SessionId) -> str:
-        """Return the displayed name of a client; "" if it is gone."""
+        """Return a client's name for the cluster's overview, such as ``ann@node1 pid 42``.
+
+        It tells users whose tasks they see. Return "" if the client is gone.
+        """
         session = self._sessions.by_id.get(session_id)
         if session is None:
             return ""
         return f"{session.peer.user or '?'}@{session.peer.host} pid {session.peer.pid}"
 
     def _order(self, session: Session, message: ClearEngines | SignalEngines) -> None:
-        """Pass a request on to engines; reply when each has confirmed it or is gone."""
+        """Have engines clear their namespaces or get a signal, as the client `session` asks.
+
+        The client gets one reply, when each engine has confirmed it or is gone. A signal is
+        sent by the engine's supervisor if it has one, because that works even if the engine is
+        stopped.
+        """
         by_engine = self._sessions.by_engine
         engines = [by_engine[e] for e in message.engine_ids if e in by_engine]
         key = self._await(_Order(session, message.request_id, {e.engine_id for e in engines}))
@@ -369,7 +396,12 @@ class Requests:
                 engine.control.put(ClearNamespace(key))
 
     def _ask_stacks(self, session: Session, message: AskStacks) -> None:
-        """Ask an engine, or its supervisor, what the engine is doing."""
+        """Forward a client's request for an engine's stack traces, to see what it is doing.
+
+        With `message.from_outside`, the engine's supervisor takes them, because the engine does
+        not answer. The client `session` gets an error if the engine is gone, or lacks that
+        supervisor.
+        """
         told = engine = self._sessions.by_engine.get(message.engine_id)
         why_not = "it is gone"
         if engine is not None and message.from_outside:
@@ -384,7 +416,11 @@ class Requests:
         told.control.put(TakeStacks(key, engine.id, message.seconds))
 
     def _ask_files(self, session: Session, message: AskFiles) -> None:
-        """Pass on questions about files to an engine."""
+        """Pass a client's questions about files to an engine, which checks them on its host.
+
+        The client's cache of results needs these answers. The client `session` gets them as the
+        reply, or an error if the engine is gone.
+        """
         engine = self._sessions.by_engine.get(message.engine_id)
         loss = ErrorInfo("EngineError", "it is gone")
         if engine is None:
@@ -405,7 +441,10 @@ class Requests:
             link.put(structs.replace(message, engine_id=engine.engine_id))
 
     def _show_widgets(self, engine: Session, message: WidgetsChanged) -> None:
-        """Pass on how widgets have changed, or tell the engine that the client is gone."""
+        """Forward changes in the Jupyter widgets of an engine to the client that displays them.
+
+        If that client is gone, the engine is told instead that nobody shows its widgets.
+        """
         client = self._sessions.by_id.get(message.session_id)
         if client is None or client.role != "client":
             gone = WidgetsUsed(engine.engine_id, is_shown=False, session_id=message.session_id)
@@ -414,7 +453,12 @@ class Requests:
             client.control.put(structs.replace(message, engine_id=engine.engine_id))
 
     def _pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
-        """Forward the output of a task's debugger; if its client is gone, answer for it."""
+        """Forward the output of a task's debugger from its engine to the task's client.
+
+        If that client is gone, the engine is told that nobody will answer, so that the task
+        does not wait at its breakpoint for ever. Otherwise the task is remembered, to do the
+        same if the client leaves later.
+        """
         task_id, engine_id = message.task_id, engine.engine_id
         client = self._sessions.by_id.get(session_of(task_id))
         if client is None or client.role != "client":
@@ -428,7 +472,12 @@ class Requests:
         client.control.put(structs.replace(message, engine_id=engine_id))
 
     def client_is_gone(self, client: Session) -> None:
-        """Resume the tasks whose debuggers wait for this client."""
+        """Resume the tasks whose debuggers wait for this client.
+
+        A task at a breakpoint waits for debugger commands from its client. That client has
+        left, so the engine is told that nobody will answer; otherwise it would be blocked for
+        ever.
+        """
         for task_id, engine_id in self._debugged.pop(client.id, {}).items():
             self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
 
@@ -500,5 +549,9 @@ class EngineUsage:
         }
 
     def take(self, supervisor: Session, usage: Mapping[SessionId, Usage]) -> None:
-        """Store the measurements of a supervisor."""
+        """Store the CPU and memory use that a supervisor has measured for its engines.
+
+        `usage` is keyed by the engines' session ids, and replaces that supervisor's earlier
+        report. `latest` returns it for the cluster's overview.
+        """
         self._by_supervisor[supervisor.id] = usage

@@ -23,7 +23,12 @@ Ends = list[tuple[str, ItemEnd]]
 
 
 class Written(NamedTuple):
-    """Reports that the thread has written `list_count` lists of results, or failed to."""
+    """Reports that the thread has written `list_count` lists of results, or failed to.
+
+    The thread that saves maps with ``save_as=`` sends it to the controller's loop, which may
+    then deliver these results to their clients. `failures` has the cause for each map's folder
+    that could not be written, so that users are warned.
+    """
 
     list_count: int
     failures: dict[str, str]  # the causes, by folder
@@ -50,11 +55,20 @@ class SavedFiles:
         self._thread.start()
 
     def put(self, job: Ends | bytes) -> None:
-        """Queue results to write, or an encoded request of `store.saved_requests`."""
+        """Give the thread for saved maps a job, so that a slow disk does not block the caller.
+
+        `job` is a list of task outcomes to write, each with its map's folder, or a client's
+        request about a saved map, encoded as in `store.saved_requests`. The report or reply
+        appears in `outcomes`.
+        """
         self._jobs.put(job)
 
     def finish(self) -> None:
-        """Wait for all that is queued, and end the thread."""
+        """Wait until the queued results and requests of saved maps are done; end the thread.
+
+        It is a daemon thread, so results that are not written yet would otherwise be lost when
+        the controller exits.
+        """
         self._jobs.put(None)
         self._thread.join()
 
@@ -63,7 +77,11 @@ class SavedFiles:
             pass
 
     def _do_waiting(self) -> bool:
-        """Wait for jobs, and do all that are queued; return whether more may come."""
+        """Wait for jobs of the writing thread, and do all that are queued.
+
+        It writes all queued results of saved maps together, so that they need only one sync,
+        and then answers the requests. Return False if `finish` has told the thread to end.
+        """
         jobs = [self._jobs.get()]
         jobs += [self._jobs.get() for _ in range(self._jobs.qsize())]
         if lists := [job for job in jobs if isinstance(job, list)]:

@@ -101,7 +101,12 @@ class Saving:
         self._files.put(job)
 
     def advance(self) -> None:
-        """Deliver the results that the thread has saved by now, and its replies to requests."""
+        """Deliver the results of maps with ``save_as=`` that have been written to the disk.
+
+        A separate thread writes them, and wakes the controller's loop to call this. Clients
+        also get that thread's replies to their requests about saved maps, and users are warned
+        of failed writes.
+        """
         while self._files is not None and self._files.outcomes:
             outcome, self._silent_since_s = self._files.outcomes.popleft(), None
             if isinstance(outcome, bytes):
@@ -115,7 +120,11 @@ class Saving:
                 self._unsaved.pass_on_first()
 
     def check_timers(self, now_s: float) -> None:
-        """Tell users once if the disk does not answer."""
+        """Warn users once if maps with ``save_as=`` have waited long for the disk.
+
+        Their results reach the client only after they are written. So without this notice, a
+        hanging file system would look like tasks that never finish.
+        """
         if self._silent_since_s is None:
             self._silent_since_s = now_s if self._unsaved or self._askers else None
         elif (silent_s := now_s - self._silent_since_s) > SILENT_NOTICE_S:
@@ -126,7 +135,11 @@ class Saving:
             )
 
     def finish(self) -> None:
-        """Wait until all results so far are saved, and deliver them."""
+        """Wait until queued results of maps with ``save_as=`` are on disk, and deliver them.
+
+        The controller calls this when it shuts down, so that no result that has arrived is
+        lost. It also ends the writing thread.
+        """
         if self._files is not None:
             self._files.finish()
             self.advance()
@@ -146,7 +159,12 @@ class Saving:
 def ends_in(
     client: SessionId, batch: BatchEnded, frames: Sequence[Buffer]
 ) -> Iterator[tuple[TaskEnded, Sequence[Buffer]]]:
-    """Split a message that ends many tasks into one for each task, with its buffers."""
+    """Split a message that ends many tasks into one for each task, with its buffers.
+
+    Engines report short tasks in batches, but a map with ``save_as=`` stores each outcome
+    separately. `client` has submitted the tasks, and `frames` are the large buffers of the
+    whole batch.
+    """
     items = with_frames(batch.data, frames)
     for place, number in enumerate(batch.each_number):
         data, own = payload_of(items[place], batch.head)

@@ -34,7 +34,12 @@ POLL_PERIOD_S = 0.01  # while files are written
 
 
 class StoredWork(msgspec.Struct, array_like=True):
-    """Where the arguments of consecutive tasks are in a file: indices of its buffers."""
+    """An entry in a spill file's index that locates the arguments of consecutive tasks.
+
+    A restarted controller uses it to run the tasks of a client that has left. `first_number` is
+    the number of the first task. `items` has the position of each task's pickled arguments
+    among the file's buffers, and `buffers` those of the large data that goes with them.
+    """
 
     client: SessionId
     first_number: int
@@ -72,7 +77,11 @@ _decode = msgspec.msgpack.Decoder(Head).decode
 
 
 def _key_of(task_id: TaskId) -> Digest:
-    """Return the key under which the result of a task is stored."""
+    """Return the key under which a spill file stores the result of a task: its encoded id.
+
+    So results that unfinished tasks need share one index with functions, whose keys are hashes,
+    and a restarted controller can find both.
+    """
     return Digest(task_id.encode())
 
 
@@ -102,7 +111,11 @@ class _Draft:
         self._places: dict[int, int] = {}
 
     def place(self, blobs: Sequence[Buffer]) -> list[int]:
-        """Add blobs that are not in the file yet; return the positions of all of them."""
+        """Add buffers to the spill file that is being collected; return their positions in it.
+
+        A buffer object that the file already has is not added again, so data that many tasks
+        share is written once. The file's index refers to buffers by these positions.
+        """
         places = []
         for blob in blobs:
             place = self._places.setdefault(id(blob), len(self.blobs))
@@ -114,7 +127,11 @@ class _Draft:
         return places
 
     def new_bytes(self, blobs: Sequence[Buffer]) -> int:
-        """Return by how much these blobs would enlarge the file."""
+        """Return by how many bytes these buffers would enlarge the spill file being collected.
+
+        Buffers that it already has count as 0, because they are written once. The caller checks
+        the limit on disk space with this, and decides whether to begin another file.
+        """
         return sum(size_of(blob) for blob in blobs if id(blob) not in self._places)
 
 
@@ -144,6 +161,10 @@ class _SpilledWork(NamedTuple):
 
 class SpilledArguments:
     """Spills to disk the data that only the controller has, when a client leaves.
+
+    The history keeps no large arguments or functions, because a client sends them again after a
+    restart of the controller. A client that has left cannot, so the next controller reads them
+    from these files to run its unfinished tasks.
 
     Parameters
     ----------
@@ -281,7 +302,12 @@ class SpilledArguments:
         return self._files[self._results[key]].error
 
     def drop_result(self, key: str) -> None:
-        """Remove the file of a result that a host had handed over, if there is one."""
+        """Remove the file of a result that a host had handed over, if there is one.
+
+        A leaving host may hand a large result to the controller, which writes it to the disk so
+        that it survives a restart. This frees that space when the controller drops its copy of
+        the value `key`.
+        """
         if key in self._results:
             self._release([self._results.pop(key)])
 
@@ -302,9 +328,11 @@ class SpilledArguments:
         return draft
 
     def _with_room(self, draft: _Draft, nbytes: int) -> _Draft:
-        """Return `draft` if `nbytes` more fit into that file.
+        """Return a spill file in preparation that has room for `nbytes` more.
 
-        Otherwise write it, and return a new, empty one.
+        That is `draft` if they fit, or if it is empty. Otherwise `draft` is queued for writing,
+        and a new, empty one is returned. So the large arguments of many tasks share a few files
+        of about `FILE_BYTES` each.
         """
         if not (draft.nbytes and nbytes) or draft.nbytes + nbytes <= FILE_BYTES:
             return draft
@@ -383,7 +411,11 @@ class SpilledArguments:
             self._store.clear()
 
     def close(self) -> None:
-        """Stop writing; the next controller may need the files."""
+        """Stop writing the large arguments of departed clients, but leave their files on disk.
+
+        This is for a controller that exits: a restarted one may need the files to run the
+        unfinished tasks. `finish` removes them when the whole cluster ends.
+        """
         if self._store is not None:
             self._store.close()
 
@@ -419,7 +451,10 @@ class SpilledArguments:
                 self._earlier_values[value.key] = (value, blobs)
 
     def find(self, task: RestoredTask, definition: Definition | None) -> Work | None:
-        """Return what engines need to run a task from the history.
+        """Return the function and arguments of a task that is restored after a restart.
+
+        The history lacks large functions and arguments. They are taken from the files that the
+        earlier controller wrote when the task's client left.
 
         Parameters
         ----------
@@ -479,7 +514,12 @@ class SpilledArguments:
         return known
 
     def loaded(self) -> None:
-        """Record that all tasks are restored, and remove files that none of them needs."""
+        """Note that all tasks are restored after a restart, and release the spill files.
+
+        These files have the large arguments of clients that have left. `load` keeps all of
+        them, because any task might need them. Those that no restored task uses are removed
+        soon after this call.
+        """
         self._earlier_works.clear()
         self._earlier_values.clear()
         self._found.clear()

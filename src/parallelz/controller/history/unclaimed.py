@@ -60,7 +60,10 @@ class Unclaimed:
         self._waiting: deque[Callable[[], object]] = deque()
 
     def put(self, item: RecordItem, hold: PendingAck, task_ids: Sequence[TaskId]) -> None:
-        """Record the end of a task with its result, now or when there is room.
+        """Queue a task's large result for the history, and send it once the recorder has room.
+
+        The engine keeps the result until it is stored, because no client may have it. `item` is
+        the record of the task's end, with that result.
 
         Parameters
         ----------
@@ -73,14 +76,24 @@ class Unclaimed:
         self.record_more()
 
     def call_when_recorded(self, act: Callable[[], object]) -> None:
-        """Call `act` after all large results that wait now have been sent to the recorder."""
+        """Call `act` after all large results that wait now have been sent to the recorder.
+
+        These are results that no client may have, which queue until the recorder has room. So
+        whatever `act` records cannot overtake them in the history. If none waits, it is called
+        at once.
+        """
         if self._waiting:
             self._waiting.append(act)
         else:
             act()
 
     def record_more(self, *, is_last: bool = False) -> None:
-        """Record the next results while there is room; if `is_last`, all of them."""
+        """Send queued large results to the recorder of the history while it has room for them.
+
+        These are results that no client may have. They go at the recorder's pace, so that they
+        do not fill its memory. With `is_last`, the controller is shutting down, and all are
+        sent at once.
+        """
         while self._waiting and (is_last or self._has_room()):
             self._waiting.popleft()()
 
@@ -121,17 +134,28 @@ class RetentionWarning:
 
 
 def is_behind(client: Session | None) -> bool:
-    """Return whether too many bytes wait at the controller for this client to read them."""
+    """Return whether too many bytes wait at the controller for this client to read them.
+
+    The engines then keep further results until the client has received them, so that a slow
+    client cannot fill the controller's memory. Return False for None, a client that is gone.
+    """
     return client is not None and client.bulk.sender.kept_bytes > BACKLOG_BYTES_MAX
 
 
 def is_present(client: Session | None) -> bool:
-    """Whether a client is connected."""
+    """Return whether a client is connected, so that it can receive results now.
+
+    Otherwise only the history has the results of its tasks, so the controller counts them as
+    unclaimed, and warns users before the history removes them. None is a client that is gone.
+    """
     return client is not None and client.bulk.routing_id is not None
 
 
 def is_wanted_later(size: int, client: Session | None, options: TaskOptions | None) -> bool:
-    """Whether the history should keep a large result.
+    """Return whether the history should store a large result, instead of only its size.
+
+    It does if the client is gone (None), or if the task has tags and `size` is within a limit.
+    It does not for a map with ``save_as=``, which has its own files.
 
     Users tag tasks to find them later, and their program may exit without reading what it got.
     """

@@ -44,6 +44,11 @@ _UNMEASURED = DepotMeasured(0, 0)
 class HostData:
     """Manages the large results and arguments that stay on the hosts of engines.
 
+    Such data moves directly between hosts where possible, so that the controller is no
+    bottleneck. This class joins the parts for that: transfers, tasks that wait for their
+    inputs, computing lost results again, making room, and saving the results of hosts that
+    leave.
+
     Parameters
     ----------
     later
@@ -89,7 +94,12 @@ class HostData:
         self.transfers.check_timers(now_s, is_restoring=True)
 
     def handle(self, session: Session, message: TransferMessage) -> None:
-        """Handle a message about large data that a host holds, needs or has fetched."""
+        """Handle a message about large data that a host holds, needs or has fetched.
+
+        If a host is full, this first tries to make room there. It logs finished transfers for
+        timelines, and starts to copy away the results of a host that announces its exit.
+        `Transfers` does the bookkeeping of copies. `session` is the sender.
+        """
         if isinstance(message, RoomWanted):
             self._space.answer(session, message)
             return
@@ -102,7 +112,11 @@ class HostData:
             self.hand_over.advance()
 
     def advance(self) -> None:
-        """Order the planned transfers of large data, and send the tasks that have theirs."""
+        """Start planned transfers of large data, and send tasks whose inputs have arrived.
+
+        Other methods only plan transfers and queue tasks, so the controller must call this
+        afterwards. It also continues to copy results off the hosts that are leaving.
+        """
         changed: list[str] = []
         if self.locations.actions:
             changed = self.transfers.perform()
@@ -113,7 +127,12 @@ class HostData:
             self.hand_over.advance()
 
     def expect_depot(self, engine: Session) -> None:
-        """Expect the depot of a new engine: the process that serves its host's large data."""
+        """Expect the depot of a new engine: the process that serves its host's large data.
+
+        The depot may connect later than the engine. Registering it now lets large inputs wait
+        for it instead of passing through the controller. It is given up if it does not connect
+        in time.
+        """
         if engine.depot:
             self.locations.site(engine.depot, "depot", engine.peer.host)
 
@@ -135,7 +154,12 @@ class HostData:
         self.inputs.want(input_id, task_id)
 
     def mark_results(self, stage: Stage, placed: PlaceBatch, work: Work) -> None:
-        """Tell an engine, before it gets these tasks, which results must stay on its host."""
+        """Tell an engine, before it gets these tasks, which results must stay on its host.
+
+        These are large results that other tasks need as inputs, that the user wants kept there,
+        or that replace lost ones. They then need not travel through the controller. `stage` is
+        the engine's queue of messages, `placed` names the tasks, and `work` has their options.
+        """
         if stage.depot is None or not _may_stay(work.options):
             return
         client, number, wanted = placed.session_id, placed.number, self.inputs.wanted
@@ -168,9 +192,11 @@ class HostData:
         self.hand_over.advance()
 
     def _let_others_pass(self, stage: Stage) -> None:
-        """Recall a task that waits for data if brief tasks wait for its engine.
+        """Take back a task that waits for its large inputs, if short tasks wait behind it.
 
-        Its transfers go on. Tasks that would fetch or keep more data do not pass it.
+        Otherwise its engine, whose queue is `stage`, would be idle for the whole transfer. The
+        task is scheduled again, and its transfers go on. Tasks that would fetch or keep more
+        data do not pass it.
         """
         roster, first = self._scheduler.roster, stage.waiting[0] if stage.waiting else None
         engine = roster.by_session.get(stage.engine.id)
@@ -196,7 +222,12 @@ class HostData:
         return is_awaited or task_id in self._scheduler.tasks
 
     def loads(self) -> list[HostLoad]:
-        """Return how much large data each host holds, has sent and has received."""
+        """Return how much large data each host holds, has sent and has received.
+
+        The cluster's overview shows these numbers to users, with how much each host has spilled
+        to its disk. Only hosts with a depot, the process that serves their large data, are
+        listed.
+        """
         return [
             HostLoad(
                 site.host,
@@ -215,7 +246,11 @@ class HostData:
     # -- for timelines -----------------------------------------------------------------------
 
     def log(self) -> DataLog:
-        """Return the latest transfers, and how much each host held."""
+        """Return the latest transfers of large data, and the bytes that hosts held over time.
+
+        A client asks for this to show, in the timeline of a run, when data moved between hosts.
+        Only the running controller has it; the history does not.
+        """
         return DataLog(list(self._past), list(self._held))
 
     def _log_transfer(self, depot: Session, ended: FetchEnded) -> None:
@@ -239,5 +274,9 @@ class HostData:
 
 
 def _may_stay(options: TaskOptions | None) -> bool:
-    """Whether a result may stay on its host. The controller needs those that it saves."""
+    """Return whether a task's large result may stay on the host that has computed it.
+
+    That avoids sending it through the controller. It is not allowed for a map with
+    ``save_as=``, because the controller must write those results to its disk.
+    """
     return options is None or options.saved is None

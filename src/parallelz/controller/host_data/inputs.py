@@ -28,7 +28,10 @@ from parallelz.store.restored import Ends, ended_from
 
 
 class Inputs:
-    """The results of tasks that unfinished tasks take as arguments.
+    """Keeps the results that unfinished tasks take as arguments, until these tasks end.
+
+    So one task's result can be passed to another without waiting for the client. If the first
+    task had ended before, its result is requested from the client or the history.
 
     Parameters
     ----------
@@ -65,7 +68,11 @@ class Inputs:
         self.wanted.setdefault(input_id, {})[task_id] = None
 
     def release(self, input_id: TaskId, task_id: TaskId) -> None:
-        """Drop an input of a task that has ended, unless other tasks need it."""
+        """Note that the ended task `task_id` is done with the result of the task `input_id`.
+
+        The controller keeps a result while unfinished tasks take it as an argument. After the
+        last of them, it drops the result, and stops holding its large data on the hosts.
+        """
         self.gathering.forget(task_id, input_id)
         wanted = self.wanted.get(input_id, {})
         wanted.pop(task_id, None)
@@ -117,7 +124,12 @@ class Inputs:
             self._look_up(missing)
 
     def _look_up(self, task_ids: list[TaskId]) -> None:
-        """Get results from the history, because their client is absent."""
+        """Get the results of these finished tasks from the history, as inputs for other tasks.
+
+        Their client, which would normally provide them, is absent. When the recorder replies,
+        the scheduler is told for each result whether it is available. Without a history, it is
+        told at once.
+        """
 
         def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
             looked_up = task_ids

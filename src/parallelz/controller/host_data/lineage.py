@@ -31,7 +31,11 @@ RECIPES_BYTES_MAX = 1024**3  # of arguments; results beyond these limits are not
 
 
 class _Recipe:
-    """How to compute a result again. It keeps the recipes of its inputs alive."""
+    """What is needed to run a task again if its large result is lost with its host.
+
+    That is its function and arguments (`work`), and the retries that are left. It keeps the
+    recipes of its inputs alive, because these may have to be computed again first.
+    """
 
     def __init__(self, work: Work, result: KeptResult, retries: int) -> None:
         self.work = work
@@ -43,6 +47,9 @@ class _Recipe:
 
 class Lineage:
     """Holds the results that stay on their hosts, and runs their tasks again if necessary.
+
+    A large result is lost if its host dies. So for a task with retries left, this remembers the
+    function and the arguments, and submits a rerun when the lost result is needed.
 
     Parameters
     ----------
@@ -172,14 +179,24 @@ class Lineage:
             client.control.put(Notice(text))
 
     def rerun_of(self, task_id: TaskId) -> TaskId:
-        """Return the id of a task's unfinished rerun; "" if it has none."""
+        """Return the id of a task's unfinished rerun; "" if it has none.
+
+        A task runs again, under another id, if its large result was lost with its host. With
+        that id, the controller can tell a user what the replacement is waiting for.
+        """
         recipe = self._recipes.get(task_id)
         return TaskId("") if recipe is None else recipe.rerun_id
 
     def rerun_ended(
         self, action: EndBatch, said: TaskFinished | None, buffers: Sequence[Buffer]
     ) -> None:
-        """Tell the tasks and clients that need the result what the rerun has given."""
+        """Handle the end of a task that ran again because its large result was lost.
+
+        On success, clients and waiting tasks get the new result in place of the lost one.
+        Otherwise they learn that it is lost for good, and why, unless its host has returned
+        meanwhile. `action` is the scheduler's verdict, `said` is the engine's report if there
+        is one, and `buffers` came with it.
+        """
         task_id, recipe = self.reruns.pop(action.task_ids()[0])
         recipe.rerun_id = TaskId("")
         recipe.retries -= max(action.run_count - 1, 0)

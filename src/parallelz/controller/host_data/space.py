@@ -20,7 +20,11 @@ CROWDED_SHARE = 0.5  # of the limit of a host's memory; beyond it, idle spare co
 
 
 class HostSpace:
-    """Frees room for large results on hosts, by deleting spare copies and moving values."""
+    """Frees room for large results on hosts, by deleting spare copies and moving values.
+
+    So an engine can store its next result, or receive an input, although its host is full.
+    Copies that other hosts have, too, go first; only then are results moved to other hosts.
+    """
 
     def __init__(self, transfers: Transfers, staging: Staging) -> None:
         self._transfers = transfers
@@ -36,7 +40,12 @@ class HostSpace:
         return is_dropped
 
     def answer(self, engine: Session, wanted: RoomWanted) -> None:
-        """Make room for the result of an engine, and tell it whether to wait."""
+        """Try to make room on an engine's host for a large result that does not fit there.
+
+        Spare copies are deleted, or else other results move to other hosts. The engine is told
+        to wait and ask again if that may help, and otherwise to give up. `wanted` names the
+        task and the size of its result.
+        """
         site = self._locations.sites.get(engine.depot)
         may_wait = self._locations.is_recovering
         if site is not None:
@@ -68,7 +77,13 @@ class HostSpace:
             self._locations.want(value, site)  # with a new number, so the report is ignored
 
     def has_room(self, site: Site, nbytes: int) -> bool:
-        """Return whether a host can take more bytes, and is still far from having to spill."""
+        """Return whether a host can take more bytes, and is still far from having to spill.
+
+        To spill is to move large values from memory to the disk. The host `site` has room if it
+        has spilled nothing, is not known to be full, and would use at most half of its memory
+        limit with `nbytes` more. The controller checks this before it copies inputs there ahead
+        of need.
+        """
         return (
             not self._is_crowded(site, nbytes) and site.load_bytes + nbytes <= site.full_bytes
         )
@@ -80,7 +95,11 @@ class HostSpace:
         return site.load_bytes + more_bytes > CROWDED_SHARE * measured.memory_bytes_max
 
     def check_timers(self, now_s: float) -> None:
-        """Drop the spare copies that no task needs from hosts that may soon have to spill."""
+        """Drop the spare copies that no task needs from hosts that may soon have to spill.
+
+        A spare copy is a large value that another host has, too. Deleting these once a host
+        uses half of its memory limit keeps it from having to move data to its disk (to spill).
+        """
         self._now_s = now_s
         if now_s < self._due_s:
             return

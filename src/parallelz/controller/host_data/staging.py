@@ -63,7 +63,11 @@ class Stage:
 
     @property
     def depot(self) -> Site | None:
-        """The entry for the large data on the engine's host; None if it has no depot."""
+        """The record of the depot, the process that serves large data on the engine's host.
+
+        It tells which values are already there. It is None if the host has no depot; the
+        controller then sends the data itself, along with each task.
+        """
         return self._transfers.locations.sites.get(self.engine.depot)
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
@@ -140,7 +144,12 @@ class Staging:
                 self.is_due = True
 
     def advance(self, changed: Sequence[str]) -> None:
-        """Order the values that are missing, and send the messages that have all of theirs."""
+        """Send engines the queued messages whose large inputs have reached their hosts.
+
+        Inputs that are still missing are requested, and the messages for one engine keep their
+        order. A task whose input is lost is reported to the scheduler. `changed` has the keys
+        of the values whose copies have changed, so that only these need another check.
+        """
         self.is_due = False
         for engine, stage in list(self.stages.items()):
             if self._sessions.by_id.get(engine.id) is not engine:
@@ -174,7 +183,12 @@ class Staging:
                 self._send(stage, stage.waiting.popleft())
 
     def _check(self, stage: Stage, staged: _Staged, keys: Iterable[str]) -> bool:
-        """Update which of these values a message waits for; return False if one is lost."""
+        """Update which large inputs the queued message `staged` still lacks, and request them.
+
+        Only the values with these `keys` are checked. `stage` is the queue of the engine whose
+        host needs them. Return False if one is lost, because the task then cannot be sent, and
+        must go back to the scheduler.
+        """
         staged.missing = missing = staged.missing or set()
         for key in keys:
             value = self._locations.values.get(key)
@@ -192,7 +206,12 @@ class Staging:
         return depot if depot is not None and has_room else self._locations.controller
 
     def _is_there(self, stage: Stage, staged: _Staged, value: Value) -> bool:
-        """Return whether the engine can get a value now; if not, order it."""
+        """Return whether a large input of the queued message `staged` is ready for its engine.
+
+        It is ready if the engine's host has a copy of `value`, or else, if that host has no
+        depot or no room, if the controller has one to send along. Otherwise this requests the
+        transfer, provided that there is room. `stage` is the engine's queue.
+        """
         target = self._target(stage, value)
         if target is not self._locations.controller or self._admits(stage, staged, value):
             self._locations.want(value, target)
@@ -240,14 +259,23 @@ class Staging:
             self._release(stage.sent.popleft())
 
     def waiting_tasks(self) -> Iterable[TaskId]:
-        """Yield for each engine the first task that waits for large values to arrive."""
+        """Yield for each engine the first task that waits for large values to arrive.
+
+        Values are inputs that must be copied to the engine's host before the task is sent. The
+        scheduler believes that the task is with its engine, so the controller postpones its
+        time limit while it waits.
+        """
         for stage in self.stages.values():
             messages = (staged.message for staged in stage.waiting)
             if task := next((each for each in messages if isinstance(each, RunTask)), None):
                 yield task.task_id
 
     def needed_keys(self, site: Site) -> set[str]:
-        """Return the keys of the values that tasks on a host need and have not opened yet."""
+        """Return the keys of the values that tasks on a host need and have not opened yet.
+
+        Values are large inputs that are copied to the host `site` before a task is sent to its
+        engine. These copies must not be deleted or moved away to make room there.
+        """
         stages = [stage for stage in self.stages.values() if stage.depot is site]
         for stage in stages:
             self._release_received(stage)  # a result that needs room cannot wait for the timer
@@ -302,7 +330,12 @@ class Staging:
 
 
 def _detour(stage: Stage, value: Value, target: Site) -> str:
-    """Return why data for an engine's host passes through the controller, or ""."""
+    """Return why data for an engine's host passes through the controller, or "".
+
+    Hosts normally fetch large data directly from each other. The text, such as "a cannot reach
+    b at <url>", explains the detour to a user who asks about the task. `stage` is the engine's
+    queue, and `target` is where `value` is being copied to.
+    """
     host = stage.engine.peer.host
     if cause := value.refused.get(stage.engine.depot):
         return f"{host} has no room for it ({cause})"

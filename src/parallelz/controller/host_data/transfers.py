@@ -71,6 +71,11 @@ TransferMessage = (
 class Transfers:
     """Carries out transfers of large values: sends orders to hosts, and relays their data.
 
+    A value is a large result or argument that stays on the hosts of engines, each of which
+    serves it through a depot process. `locations` decides which copies to make or delete; this
+    class does the communication. The controller holds copies, too, for engines that cannot get
+    them otherwise.
+
     Attributes
     ----------
     bytes
@@ -145,13 +150,23 @@ class Transfers:
                 self.locations.release(value, self)
 
     def is_shared(self, key: str) -> bool:
-        """Return whether the controller offers this value to hosts from its own buffers."""
+        """Return whether the controller offers this value to hosts from its own buffers.
+
+        Such a value is, for example, a large argument that several engines need. The controller
+        has the original, so it must not delete it as a spare copy, and need not write it to the
+        disk when a host leaves.
+        """
         return key in self.bytes and id(self.bytes[key].buffers) in self._shared
 
     # -- messages --------------------------------------------------------------------------
 
     def handle(self, session: Session, message: TransferMessage) -> None:  # noqa: C901, PLR0912 - one arm for each message
-        """Handle a message about large data that a host or client holds or transfers."""
+        """Update who holds which large values, or relay their data, as a peer's message says.
+
+        For example, a host reports its copies or a finished transfer, asks for a piece of a
+        value, or announces that it leaves. A client asks for a copy of a result, or releases
+        results. `session` is the sender.
+        """
         if isinstance(message, DepotOpened):
             session.depot = message.depot_id
         elif isinstance(message, ReleaseResults):
@@ -217,7 +232,12 @@ class Transfers:
             self.locations.lose_copy(value, site, lost.cause)
 
     def restore(self) -> None:
-        """Take over the results that hosts had handed to an earlier controller."""
+        """Make the large results that an earlier controller left on its disk available again.
+
+        A host that leaves hands its results to the controller if no other host can take them.
+        After a restart, this registers them as the controller's own copies, so that tasks and
+        clients can still fetch them.
+        """
         for key, block in self._spilled.take_results():
             self.bytes[key] = ValueBytes([block])
             self._add_copies(self.locations.controller, {key: size_of(block)})
@@ -269,7 +289,12 @@ class Transfers:
             self._send(reader, piece)
 
     def _fetch(self, order: FetchValue) -> None:
-        """Begin or continue to fetch a value for the controller itself."""
+        """Begin or continue to download a large value into the controller's own memory.
+
+        The controller needs a copy for an engine whose host cannot hold it, or when a host
+        leaves. It asks for the value piece by piece. A later `order` for the same value
+        continues that download from the source it names.
+        """
         if order.key not in self._downloads:
             self._downloads[order.key] = Download(order), new_block(order.nbytes)
         download, _ = self._downloads[order.key]
@@ -303,6 +328,10 @@ class Transfers:
         """Carry out the transfers and deletions that `Locations` has planned.
 
         Return the keys of the values whose copies have changed.
+
+        `Locations` only decides where copies of large values belong. This orders hosts and
+        clients to fetch them and hosts to delete them, and does so itself for the controller's
+        copies. Tasks that wait for the returned keys can then be checked again.
         """
         changed: list[str] = []
         dropped: dict[Site, list[str]] = {}

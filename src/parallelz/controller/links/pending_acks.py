@@ -44,7 +44,12 @@ class PendingAck:
 
 
 class _Undelivered(NamedTuple):
-    """The record of a task's end that must wait until the client has the result."""
+    """The record of a task's end that must wait until the client has the result.
+
+    Such a result is too large for the history, or its client is slow. So its engine keeps it
+    meanwhile, and can send it again after a crash of the controller. `hold` is the delayed
+    acknowledgement that makes the engine do so.
+    """
 
     after_count: int  # number of the envelope that brings the result to the client
     record: RecordItem | None  # None: there is no history
@@ -54,7 +59,12 @@ class _Undelivered(NamedTuple):
 
 @dataclass(slots=True)
 class _Slice:
-    """Consecutive tasks that must end before the envelope that brought them is acknowledged."""
+    """Consecutive tasks that must end before the envelope that brought them is acknowledged.
+
+    An envelope is a group of messages, which the client keeps until then because the history
+    lacks their large arguments. The tasks have the numbers ``range(first, end)``, `left_count`
+    of them are unfinished, and `hold` is the delayed acknowledgement.
+    """
 
     first: int
     end: int
@@ -85,37 +95,64 @@ class PendingAcks:
 
     @property
     def count(self) -> int:
-        """How many acknowledgements are delayed; those that wait for the same count as one."""
+        """The number of delayed acknowledgements on all links, for the controller's state dump.
+
+        It shows whether peers are being kept waiting. Consecutive envelopes (groups of
+        messages) that wait for the same write to the history count as one.
+        """
         return sum(map(len, self._links.values()))
 
     @property
     def awaits_records(self) -> bool:
-        """Whether any envelope or callback waits for records to be stored."""
+        """Whether an acknowledgement or a callback waits for the history to store records.
+
+        Only then does a silent recorder hold up the cluster, so only then does the controller
+        time it, and finally go on without it.
+        """
         return bool(self._calls)
 
     @property
     def awaits_ends(self) -> bool:
         """Whether any acknowledgement is being delayed until a task has ended.
 
-        For example, a client must keep large arguments, which the history lacks, until then.
+        A peer keeps its messages until they are acknowledged, to send them again after a crash
+        of the controller. For example, a client must keep large arguments, which the history
+        lacks, until their task has ended.
         """
         return bool(self._until_ended or self._slices)
 
     @property
     def awaits_delivery(self) -> bool:
-        """Whether any record waits for a client to receive its result."""
+        """Whether any engine keeps a result until its client confirms that it has received it.
+
+        The history records the end of such a task only then. If there is none, the controller
+        need not check the acknowledgements of clients for deliveries.
+        """
         return bool(self._undelivered)
 
     def is_holding(self, link: Link) -> bool:
-        """Return whether the acknowledgement of any envelope on this link is being delayed."""
+        """Return whether the acknowledgement of any envelope on this link is being delayed.
+
+        An envelope is a group of messages that the peer keeps until it is acknowledged. While
+        one is delayed, the controller must keep checking this link for acknowledgements to
+        send.
+        """
         return link in self._links
 
     def awaits_delivery_to(self, client: Link) -> bool:
-        """Whether engines keep results until this client has received them."""
+        """Return whether engines keep results until this client has received them.
+
+        Engines pause when they keep too much. So a silent client for which this is true can
+        hold up the tasks of others, and the controller limits how long it waits for it.
+        """
         return client in self._undelivered
 
     def awaits_delivery_from(self, engine: Session) -> bool:
-        """Whether the record of a result of this engine waits for its client."""
+        """Return whether a result of this engine has yet to reach its client and be recorded.
+
+        If the engine has died, the controller delays recording its loss until then, so that the
+        history gets the ends of its finished tasks first.
+        """
         senders = (engine, engine.result_holder.session)
         return any(
             each.hold.link.session in senders
@@ -167,7 +204,10 @@ class PendingAcks:
     def handling_again(self, link: Link, hold: PendingAck) -> Iterator[None]:
         """Treat the unacknowledged envelope `hold` as the current one of `link` in a block.
 
-        So further delays that the block asks for apply to that earlier envelope.
+        An envelope is a group of messages, which its sender keeps until it is acknowledged.
+        Results that had to wait for the disk are passed on long after they have arrived.
+        Further delays that the block asks for then apply to the envelope that brought them, not
+        to a later one.
         """
         others, self._next = self._next, {link.session: hold}
         try:
@@ -179,7 +219,12 @@ class PendingAcks:
         return self._next.setdefault(link.session, PendingAck(link))
 
     def until_recorded(self, link: Link, number: int, target: int | None) -> None:
-        """Acknowledge the envelope `number` after it has been handled, or delay that.
+        """Acknowledge a peer's handled messages as soon as nothing requires it to keep them.
+
+        Call this after handling the envelope (group of messages) `number` from `link`. The
+        acknowledgement waits until the history has stored the resulting records, and for any
+        other delay requested meanwhile. So the peer can send the messages again if the
+        controller crashes first.
 
         Parameters
         ----------
@@ -205,7 +250,12 @@ class PendingAcks:
             self._advance(link)
 
     def call_when_recorded(self, target: int, act: Callable[[], None]) -> None:
-        """Call `act` when the recorder has acknowledged its envelope number `target`."""
+        """Call `act` when the recorder has acknowledged its envelope number `target`.
+
+        The recorder is the process that writes the history, and an envelope is a numbered group
+        of messages to it. So `act` runs only when those records would survive a crash, for
+        example to tell a client that its tasks are safe.
+        """
         self._calls.append((target, act))
 
     # -- what has happened -----------------------------------------------------------------
@@ -219,10 +269,11 @@ class PendingAcks:
             self._calls.popleft()[1]()
 
     def ended(self, task_ids: Sequence[TaskId], target: int | None) -> None:
-        """Release the envelopes that waited for the end of tasks.
+        """Note that these tasks have ended, so that messages kept for them can be acknowledged.
 
-        They still wait until the recorder has acknowledged its envelope number `target`. None:
-        there is no history.
+        For example, a client keeps large arguments until then, to send them again after a crash
+        of the controller. The acknowledgements still wait until the recorder has stored its
+        envelope number `target`, which records the ends. None: there is no history.
         """
         holds: list[PendingAck] = []
         for task_id in task_ids if self._until_ended else ():
@@ -239,6 +290,10 @@ class PendingAcks:
         """Note that a client's tasks in `range(first, end)` have ended.
 
         Return the delayed acknowledgements whose tasks have now all ended.
+
+        The client keeps the large arguments of a group of consecutive tasks until the
+        controller acknowledges them, which it does when the whole group has ended. This counts
+        down each group that overlaps the range.
         """
         slices, holds = self._slices.get(client, []), []
         place = bisect_left(slices, end, key=_first_of) - 1
@@ -254,7 +309,11 @@ class PendingAcks:
     def delivered(
         self, client: Link, *, all_of_them: bool = False
     ) -> list[tuple[RecordItem | None, PendingAck, Sequence[TaskId]]]:
-        """Return the records that can be written now, because the client has the results.
+        """Remove and return the records of task ends whose results this client has received.
+
+        Such a result was too large for the history, or the client was slow, so its engine has
+        kept it meanwhile. Each tuple has the record (None without a history), the engine's
+        delayed acknowledgement (its hold), and the ids of the tasks.
 
         The caller writes each, and then calls `until_written` with its hold and `ended` with
         its tasks. `all_of_them`: the client is gone.
@@ -269,9 +328,12 @@ class PendingAcks:
         return done
 
     def not_expected(self, task_id: TaskId) -> None:
-        """Release the envelopes of engines and supervisors that waited for the end of a task.
+        """Stop delaying acknowledgements to engines and supervisors for this task's end.
 
-        Its client may have sent the task meanwhile, and must still keep the arguments.
+        After a restart, a result may arrive before its client has sent the task again, and its
+        sender keeps it meanwhile. Call this when the task will not come, or had ended before. A
+        client's own acknowledgement stays delayed: it may have sent the task meanwhile, and
+        must still keep the arguments.
         """
         holds = self._until_ended.pop(task_id, [])
         staying = [hold for hold in holds if hold.link.session.role == "client"]
@@ -289,7 +351,12 @@ class PendingAcks:
         self._calls.append((target, partial(self.release_one, hold)))
 
     def release_one(self, hold: PendingAck) -> None:
-        """Remove one reason to delay an acknowledgement; with the last one, it goes ahead."""
+        """Remove one reason to delay an acknowledgement; with the last one, it goes ahead.
+
+        `hold` counts the reasons why a peer must still keep messages that it has sent, such as
+        a record that is not stored yet. When none is left, and earlier messages on that link
+        are acknowledged, the peer may discard its copy.
+        """
         hold.reasons_count -= 1
         if not hold.reasons_count:
             self._advance(hold.link)
@@ -304,7 +371,12 @@ class PendingAcks:
             del self._links[link]
 
     def release_all(self) -> None:
-        """Send all delayed acknowledgements, whatever they were waiting for."""
+        """Send all delayed acknowledgements, whatever they were waiting for.
+
+        Peers keep their messages until these are acknowledged, and pause if they keep too many.
+        So when the history cannot be written, this lets the cluster go on without it. Waiting
+        callbacks are called, too.
+        """
         self._next.clear()
         for link, holds in self._links.items():
             link.receiver.settle(holds[-1].number)
@@ -318,6 +390,9 @@ def _spans(task_ids: Sequence[TaskId]) -> list[tuple[SessionId, int, int]]:
     """Group task ids into ranges: the client, the first number and the one after the last.
 
     Only a `TaskIds` is merged; other ids each give a range of one.
+
+    A range can be subtracted at once from the consecutive tasks for which an acknowledgement
+    waits, so the end of a large map needs no lookup for each task.
     """
     if not isinstance(task_ids, TaskIds):
         return [(client, n, n + 1) for client, n in filter(None, map(parse_task_id, task_ids))]

@@ -45,7 +45,12 @@ UNKNOWN_PEER = PeerInfo("?", "", 0)
 
 
 class Definition(NamedTuple):
-    """A function as sent by a client, or data that functions read."""
+    """A pickled function from a client, or pickled data that such a function reads.
+
+    The controller keeps it to send it to the engines that run its tasks, which name it only by
+    its hash. `data` is the pickle, and `buffers` travel beside it. `parts` has the large values
+    that the function reads, by their hashes.
+    """
 
     name: str
     data: bytes
@@ -148,13 +153,22 @@ class Session:
 
     @property
     def may_report(self) -> bool:
-        """Whether this peer may still report tasks and results from an earlier controller."""
+        """Whether this peer may still report tasks and results from an earlier controller.
+
+        That is so for an engine that has neither joined the scheduler nor reported yet, and for
+        a client whose link for tasks has not been set up. After a restart, the controller must
+        not conclude that it has all of that peer's tasks before then.
+        """
         if self.role == "engine":
             return not (self.has_joined or self.is_introduced)
         return self.role == "client" and not self.bulk.receiver.start
 
     def supervise(self, message: Supervises) -> None:
-        """Note which engines this supervisor has."""
+        """Store a supervisor's report of the engine processes that it has started and watches.
+
+        So the controller knows whom to ask to kill or replace an engine, which engines are
+        still starting, and whether more will come.
+        """
         self.is_introduced = True
         self.children = message.session_ids
         self.dead_children.intersection_update(self.children)
@@ -163,7 +177,11 @@ class Session:
 
     @property
     def engine_id(self) -> EngineId:
-        """The id of this engine; `NOWHERE` for other peers."""
+        """The number by which users and the scheduler know this engine, as in ``rc[3]``.
+
+        For a peer that is not an engine, such as a client, it is the placeholder `NOWHERE`, so
+        callers need not check the role first.
+        """
         return NOWHERE if self.engine is None else self.engine.engine_id
 
     @property
@@ -173,7 +191,11 @@ class Session:
 
     @property
     def site(self) -> str:
-        """The id of the depot or controller whose values this engine reads in place, or ""."""
+        """The id of the store of large data that this engine can read without a transfer.
+
+        That is the depot process of its host, or else the controller if they share memory; ""
+        if there is neither. The scheduler uses it to place tasks where their inputs are.
+        """
         return self.depot or (CONTROLLER if self.bulk.sender.shares_memory else "")
 
     def __repr__(self) -> str:
@@ -208,16 +230,30 @@ class Sessions:
         self._rank_0_ids: LRU[str, int] = LRU(PAST_COUNT_MAX)  # by MPI program
 
     def is_connected(self, session_id: str) -> bool:
-        """Return whether a peer has a connection for its tasks."""
+        """Return whether the peer with this id has a connection for tasks and results now.
+
+        The controller checks this when it removes the shared memory of dead processes, so that
+        it leaves that of connected peers alone. An unknown id gives False.
+        """
         session = self.by_id.get(SessionId(session_id))
         return session is not None and session.bulk.routing_id is not None
 
     def has_departed(self, session_id: SessionId) -> bool:
-        """Return whether a peer has left, and would be refused if it returned."""
+        """Return whether a peer has left, and would be refused if it returned.
+
+        That differs from a peer that is unknown or only silent. After a restart, the controller
+        stops waiting for such a client to send its tasks again.
+        """
         return session_id in self._departed
 
     def refusal_reason(self, hello: Hello, line: Line) -> str | None:
-        """Return why this peer must be refused; None if it may join."""
+        """Return why this peer must be refused; None if it may join.
+
+        This authenticates a process that introduces itself with `hello` on the connection
+        `line`. It is refused for another protocol version, a wrong token, the key of another
+        role, or a session id that belongs to another process or has ended. The text is sent to
+        it.
+        """
         if hello.version != PROTOCOL_VERSION:
             return (
                 f"it speaks version {hello.version} of the protocol, the controller speaks"
@@ -245,7 +281,12 @@ class Sessions:
         return None
 
     def link_of(self, hello: Hello) -> Link:
-        """Return the link on which a peer says hello; make its session if it is new."""
+        """Return the channel for the connection on which a peer has introduced itself.
+
+        `hello` says whether that is its link for tasks or for control messages. A new peer gets
+        a session first, and a new engine an id. The session is updated from `hello`, and notes
+        whether the peer must first report its tasks from an earlier controller.
+        """
         session = self.by_id.get(hello.session_id)
         if session is None:
             session = self._new(hello.session_id, hello.role, hello.peer)
@@ -284,7 +325,11 @@ class Sessions:
         )
 
     def _add_engine(self, session: Session, engine: EngineInfo) -> None:
-        """Note an engine. The first rank of an MPI program reserves ids for all, in order."""
+        """Register a session as that of `engine`, and keep later engines from getting its id.
+
+        The first rank of an MPI program to arrive reserves ids for all ranks. So their engine
+        ids are in the order of the ranks, in whatever order they connect.
+        """
         session.engine, peer = engine, engine.peer
         self.by_engine[engine.engine_id] = session
         self.skip_engine_ids(engine.engine_id + 1)
@@ -294,14 +339,23 @@ class Sessions:
             self.skip_engine_ids(rank_0_id + peer.mpi_size)
 
     def expect_engine(self, engine: EngineInfo) -> Session:
-        """Make a session for an engine that should return after a restart of the controller."""
+        """Make a session for an engine that should return after a restart of the controller.
+
+        `engine` comes from the history. The placeholder has no connection yet. It reserves the
+        engine's id, and notes that the engine must report its tasks and results when it
+        reconnects.
+        """
         session = self._new(engine.session_id, "engine", engine.peer)
         session.is_returning = session.is_expected = session.is_recorded = True
         self._add_engine(session, engine)
         return session
 
     def expect_client(self, session_id: SessionId) -> Session:
-        """Make a session for a client that should return after a restart of the controller."""
+        """Make a session for a client that should return after a restart of the controller.
+
+        It is a placeholder without a connection, so that the client does not count as gone
+        while it has time to reconnect and report its tasks.
+        """
         session = self._new(session_id, "client", UNKNOWN_PEER)
         session.is_returning = True
         return session
@@ -314,7 +368,12 @@ class Sessions:
         self._next_engine_id = max(self._next_engine_id, count)
 
     def attach(self, link: Link, routing_id: bytes, fd: int) -> None:
-        """Use this connection for a link from now on."""
+        """Bind a link, the lasting message channel to a peer, to the peer's new connection.
+
+        This replaces any earlier connection when a peer connects or reconnects. The controller
+        finds the link by ZeroMQ's `routing_id` when a message arrives, and by the file
+        descriptor `fd` when the connection breaks.
+        """
         self.cut(link)
         link.routing_id, link.fd = routing_id, fd
         self.routes[routing_id] = link
@@ -340,7 +399,11 @@ class Sessions:
             link.routing_id, link.fd = None, -1
 
     def forget(self, session: Session, reason: str, *, may_return: bool) -> None:
-        """Drop a session. Its peer is refused if it returns, unless `may_return` is set."""
+        """Remove a peer that has left or was given up from the registry, with its connections.
+
+        If it connects again, it is refused and told the `reason`. With `may_return`, it starts
+        a new session instead, and behaves as after a restart of the controller.
+        """
         for link in session.links:
             self.cut(link)
         self.by_id.pop(session.id, None)
@@ -353,7 +416,11 @@ class Sessions:
             self._departed.put(session.id, reason)
 
     def supervisor_of(self, engine: Session) -> Session | None:
-        """Return the supervisor of an engine, if there is one; it may be out of reach."""
+        """Return the session of the process that has started and watches an engine, or None.
+
+        That supervisor can signal, kill or replace the engine, and reports why it died. It is
+        returned even if its connection is broken.
+        """
         for session in self.of_role("supervisor"):
             if engine.id in session.children:
                 return session
@@ -388,17 +455,30 @@ class Sessions:
         )
 
     def has_unexpected_returns(self) -> bool:
-        """Return whether engines that the history did not know have yet to report."""
+        """Return whether engines that the history did not know have yet to report.
+
+        Such an engine has reconnected after a restart of the controller, and may have started
+        any task. So the controller keeps holding back the restored tasks until it has reported,
+        or they might run twice.
+        """
         engines = self.of_role("engine")
         return any(engine.is_returning and not engine.is_expected for engine in engines)
 
     def engine_ids(self, session_ids: Iterable[SessionId]) -> list[EngineId]:
-        """Return the engine ids of those of these sessions that are engines."""
+        """Translate the session ids of peers to engine ids, skipping all but known engines.
+
+        Supervisors name their engines by session id, whereas clients and their requests use
+        engine ids.
+        """
         found = (self.by_id.get(session_id) for session_id in session_ids)
         return [each.engine_id for each in found if each and each.role == "engine"]
 
     def of_role(self, role: Role) -> list[Session]:
-        """Return the sessions of a role, in the order in which they joined."""
+        """Return the controller's records of all peers with this role, oldest first.
+
+        For example, ``of_role("client")`` gives the clients to which a notice must go. Peers
+        whose connection is broken are included until the controller drops them.
+        """
         return [session for session in self.by_id.values() if session.role == role]
 
     def engines_by_packages(self) -> dict[str, list[EngineId]]:
@@ -413,11 +493,19 @@ class Sessions:
         return found
 
     def announce(self, engine: EngineInfo) -> None:
-        """Tell all clients that an engine has joined."""
+        """Tell all clients that an engine has joined.
+
+        So they can add it to their lists of engines without asking. The message also has the
+        listing of the Python packages that the engine has reported.
+        """
         session = self.by_engine.get(engine.engine_id)
         self.tell_clients(EngineJoined(engine, "" if session is None else session.packages))
 
     def tell_clients(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Send a message to all clients."""
+        """Queue a message, with its `buffers`, for every client that the controller knows.
+
+        This is for news that concerns all of them, such as a new engine or a warning. It uses
+        the control links, so it does not wait behind results.
+        """
         for client in self.of_role("client"):
             client.control.put(message, buffers)
