@@ -28,11 +28,20 @@ class Runs:
         self._numbers: list[int] = []  # as in `RunBatch`
 
     def calls(self, digest: Digest) -> bool:
-        """Return whether the tasks that are collected but not yet sent have this function."""
+        """Return whether the tasks that are collected but not yet sent have this function.
+
+        `digest` identifies the function. If so, the engine has its definition or is about to
+        get it, and the caller need not check that again for the next tasks.
+        """
         return self._first is not None and digest == self._digest
 
     def add(self, placed: PlaceBatch, digest: Digest, items: Items) -> None:
-        """Add tasks without buffers and inputs; this object may change `items`."""
+        """Collect tasks for the engine, to be sent in one message with the previous ones.
+
+        If they cannot share a message, the previous ones are queued first. `digest` identifies
+        their function, and `items` has the arguments of each task; this object may change that
+        list. Tasks with buffers or inputs need `put_task` instead.
+        """
         first = self._first
         if (
             first is None
@@ -44,7 +53,12 @@ class Runs:
             self._first, self._digest, self._items, self._numbers = placed, digest, items, []
 
     def _extend(self, first: PlaceBatch, placed: PlaceBatch, items: Items) -> bool:
-        """Append items to the waiting ones; return whether that is possible."""
+        """Add the arguments `items` of more tasks to the message that is being collected.
+
+        `first` is the placement that began the message, and `placed` is that of the new tasks.
+        If their numbers are not consecutive, the message lists each number. Return False if
+        either set of arguments is not a plain list, so that they need separate messages.
+        """
         if not (isinstance(self._items, list) and isinstance(items, list)):
             return False
         end = first.number + len(self._items)

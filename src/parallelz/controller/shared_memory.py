@@ -42,7 +42,11 @@ class SharedMemory:
     def buffers_of(
         self, envelope: Envelope[Message], frames: Sequence[WireFrame], source: SessionId
     ) -> Sequence[Buffer]:
-        """Return all buffers of an envelope from a peer.
+        """Return the buffers of a received envelope, including those in shared memory.
+
+        Local peers send large buffers as references to shared memory, and the others as
+        `frames`. This merges both in their original order, and keeps the memory alive even if
+        the sender `source` dies.
 
         Raises
         ------
@@ -67,14 +71,22 @@ class SharedMemory:
         return self._leases.hold(ref)
 
     def check_timers(self, now_s: float, is_connected: Callable[[str], bool]) -> None:
-        """Remove the memory of dead processes when that is due."""
+        """Remove the shared memory that dead processes have left, once per `SWEEP_PERIOD_S`.
+
+        A killed process cannot remove its own, which would go on taking up the host's memory.
+        `is_connected` says whether the peer with a given session id is still connected.
+        """
         if self._sweeper is not None and now_s >= self._sweep_s:
             self._sweep_s = now_s + SWEEP_PERIOD_S
             self._open.clear()
             self._sweeper.sweep(is_connected)
 
     def close(self) -> None:
-        """Remove everything. Processes that read a buffer can keep reading it."""
+        """Remove all of the cluster's shared memory, because the controller is exiting.
+
+        It would otherwise outlive the cluster. Processes that are reading a buffer can keep
+        reading it.
+        """
         if self._sweeper is not None:
             self._sweeper.close()
         if self._leases is not None:

@@ -23,7 +23,12 @@ DEADLOCK = (
 
 
 class ExpectedEngines:
-    """Tells the core, while tasks lack engines, whether supervisors will start new ones."""
+    """Tells the scheduler whether new engines will come for tasks that have none.
+
+    Only the controller sees what the supervisors, which start engines, are doing. With its
+    report, the scheduler warns the users of these tasks, or fails the tasks so that nobody
+    waits forever.
+    """
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions, tasks: Tasks) -> None:
         self._scheduler = scheduler
@@ -36,7 +41,12 @@ class ExpectedEngines:
         self._lost: list[tuple[Offer, float]] = []
 
     def engines_failed(self, offer: Offer | None, now_s: float) -> None:
-        """Record that a supervisor's engines have died and that it starts no others."""
+        """Record that a supervisor's engines have died and that it starts no others.
+
+        If no other engines join within `FAILED_GRACE_S`, the tasks that need them fail instead
+        of waiting forever. `offer` has the labels and resources that these engines had, if
+        known.
+        """
         self._failed_s = now_s
         if offer is not None and (offer.labels or offer.resources):
             self._lost = [*(each for each in self._lost if each[0] != offer), (offer, now_s)]
@@ -168,7 +178,12 @@ class DeadlockDetector:
         self._ended_count = ended_count
 
     def _concerned(self) -> list[Session]:
-        """Return the clients whose tasks seem to block each other; usually none."""
+        """Return the clients to warn if the cluster looks deadlocked; usually none.
+
+        It looks so if every engine runs one task that has itself submitted tasks, and these are
+        queued, so that no engine will become free for them. The clients are the owners of the
+        running tasks.
+        """
         roster = self._roster
         waiting = roster.open.queue
         engines = [e for e in roster.engines.values() if e.id not in roster.open.spared]

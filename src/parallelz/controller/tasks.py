@@ -133,16 +133,27 @@ class Tasks:
         self.lookups = LookUps(scheduler, sessions, recording, later)
 
     def are_left(self, client: SessionId) -> bool:
-        """Return whether a client has tasks that have not ended."""
+        """Return whether a client has tasks that have not ended.
+
+        If a client is suspended, as by Ctrl-Z, this tells whether its computation goes on and
+        results will arrive for it.
+        """
         return any(True for _ in self._scheduler.tasks.by_arrival(client))
 
     def function_of(self, batch: Batch) -> str:
-        """Return the name of the function that live tasks call."""
+        """Return the name of the function that a batch of tasks calls; "" if they have ended.
+
+        The scheduler knows only the function's digest. It needs the name for messages to users,
+        and to count failures by function.
+        """
         work = self._work.get((batch.session_id, batch.origin))
         return "" if work is None else work.definition.name
 
     def progress(self, now_s: float) -> tuple[list[Progress], list[Progress]]:
-        """Return the progress of functions and of maps."""
+        """Return how far the tasks have got, for the overview of the cluster that users see.
+
+        The first list has the counts by function, and the second has them by map.
+        """
         running = (engine.current for engine in self._scheduler.roster.engines.values())
         works = (self._work.get((batch.session_id, batch.origin)) for batch in running if batch)
         return self._tallies.progress((w.tally for w in works if w and w.tally), now_s)
@@ -150,7 +161,11 @@ class Tasks:
     def define(
         self, session: Session, message: DefineFunction, buffers: Sequence[Buffer]
     ) -> None:
-        """Store the definition of a function, or of data that functions read."""
+        """Store a pickled function, or data that functions read, which a client has sent.
+
+        The client sends it once, and its later tasks name it only by its digest. It is also
+        written to the history if that keeps it, so that the tasks survive a restart.
+        """
         known, digest, name, data = session.known, message.digest, message.name, message.data
         if session.is_returning:
             known.keeps_all = True  # until all tasks that it sends again are here
@@ -160,7 +175,12 @@ class Tasks:
         self._record(digest, definition)
 
     def _record(self, digest: Digest, definition: Definition) -> bool:
-        """Write a pickled function to the history if that keeps it; return whether it does."""
+        """Write a pickled function to the history, unless it is there or is not to be kept.
+
+        Return whether the history has it afterwards. If not, its tasks survive a controller
+        restart only if the client sends the function again, or if it is written to the disk
+        separately.
+        """
         if self._recording.has_function(digest):
             return True
         is_recorded = definition.is_recorded
@@ -311,7 +331,12 @@ class Tasks:
         definition: Definition,
         buffers: Sequence[Buffer],
     ) -> None:
-        """Keep the arguments of new tasks. A client may submit tasks again after a break."""
+        """Store the function and arguments of submitted tasks, to send them to engines later.
+
+        Tasks that are known already are skipped, because a client may submit them again after a
+        broken connection. The results of other tasks that they take as inputs are marked as
+        needed.
+        """
         items: Items
         match message:
             case SubmitMap():
@@ -351,7 +376,11 @@ class Tasks:
                     self.data.want(input_id, task_id_of(client, number))
 
     def _rerun(self, task_id: TaskId, work: Work) -> None:
-        """Submit a task that computes a lost result again."""
+        """Submit a task that computes a lost result again.
+
+        The result was held on a host, and other tasks still need it. `work` has the function
+        and the arguments. The scheduler gets the submission after the current event.
+        """
         self._work[session_of(task_id), number_of(task_id)] = work
         self._later.append(SubmitTask(task_id, work.digest, 0.0, options=work.options))
 
@@ -372,10 +401,17 @@ class Tasks:
         *,
         places: bool = True,
     ) -> None:
-        """Pass an event to the core, and perform the resulting actions.
+        """Pass an event to the scheduler, and perform the actions that it orders.
+
+        The scheduler only decides. This does the I/O, such as sending a task to an engine or a
+        result to a client.
 
         Parameters
         ----------
+        source
+            The peer that has caused the event, or "".
+        buffers
+            The large data of the results that the event reports.
         places
             False: ready tasks are placed only when `place` is called.
         """
@@ -426,7 +462,12 @@ class Tasks:
                 self._perform(action, event, ())
 
     def place(self, now_s: float) -> None:
-        """Place ready tasks if `handle` has left that to do, and send what can be sent."""
+        """Assign ready tasks to engines and send them, if `handle` has postponed that.
+
+        Placing once after many events lets the tasks for an engine share messages. Nothing is
+        placed while the writing of saved maps is behind. Queued follow-up events and transfers
+        are handled in any case.
+        """
         if self._is_to_place and not self.saving.is_behind:
             self._is_to_place = False
             by_engine: dict[EngineId, list[PlaceBatch]] = {}
@@ -543,7 +584,11 @@ class Tasks:
         runs.put()
 
     def _is_staged(self, engine: Session) -> bool:
-        """Return whether the tasks of an engine may have to wait for values on other hosts."""
+        """Return whether the tasks of an engine may have to wait for values on other hosts.
+
+        Messages for such an engine go through a *stage*, a queue that holds a task back until
+        its large inputs have reached the engine's host. Otherwise they can be sent directly.
+        """
         return bool(engine.depot or self._locations.values or self.data.staging.stages)
 
     def _end(self, action: EndBatch, event: Event | None, buffers: Sequence[Buffer]) -> None:
@@ -568,7 +613,13 @@ class Tasks:
     def _succeed(
         self, event: BatchFinished, frames: Sequence[Buffer], actions: Sequence[Action]
     ) -> list[Action]:
-        """Pass on the results of tasks; return the actions that remain to be performed."""
+        """Send the results that an engine has reported together to their client.
+
+        `actions` is the scheduler's response to the report `event`, and `frames` has the large
+        buffers of the results. The actions that end these tasks are performed here, in bulk
+        where possible, which is cheaper than task by task. Return the other actions, which the
+        caller must perform.
+        """
         rest: list[Action] = []
         ends: list[EndBatch] = []
         count = 0
@@ -597,7 +648,12 @@ class Tasks:
     def _succeed_after_retry(
         self, action: EndBatch, event: BatchFinished, frames: Sequence[Buffer]
     ) -> None:
-        """End tasks one by one, because the record of a batch has no room for an error."""
+        """Send the results of tasks that have succeeded on a retry, one task at a time.
+
+        The outcome of each includes the error of its first attempt, for which the compact
+        record of a whole batch has no room. `event` and `frames` are the engine's report and
+        its buffers.
+        """
         options = self._work[action.session_id, action.origin].options
         self._forget(action)
         for place, task_id in enumerate(
@@ -606,7 +662,11 @@ class Tasks:
             self._answers.of_task(action, task_id, *event.single(place, frames), options)
 
     def _forget(self, action: EndBatch) -> None:
-        """Drop the payloads of tasks, and their inputs unless other tasks need them."""
+        """Free the arguments of tasks that have ended, and count them in the progress.
+
+        When the last of the tasks that were submitted together has ended, their inputs (results
+        of other tasks) are released, too, unless other tasks need them.
+        """
         key = (action.session_id, action.origin)
         work = self._work[key]
         work.count -= action.count
@@ -630,7 +690,11 @@ class Tasks:
 
 
 def _is_own(source: SessionId, message: SubmitMessage) -> bool:
-    """Whether the submitted tasks have ids that belong to this client."""
+    """Whether the submitted tasks have valid ids that belong to the client `source`.
+
+    Other submissions are dropped, so that a faulty client cannot interfere with the tasks of
+    another.
+    """
     if not isinstance(message, SubmitTask):
         return message.first_number >= 0
     parsed = parse_task_id(message.task_id)
@@ -638,7 +702,11 @@ def _is_own(source: SessionId, message: SubmitMessage) -> bool:
 
 
 def ids_of(source: SessionId, message: SubmitMessage) -> list[TaskId]:
-    """Return the ids of the tasks that a message submits."""
+    """Return the ids of the tasks that the client `source` submits with a message.
+
+    A message for a map, or for several engines, has only the number of its first task. The ids
+    follow from that, one for each item or engine.
+    """
     if isinstance(message, SubmitTask):
         return [message.task_id]
     count = len(message.items if isinstance(message, SubmitMap) else message.engine_ids)
@@ -648,7 +716,11 @@ def ids_of(source: SessionId, message: SubmitMessage) -> list[TaskId]:
 def _defining(
     engine: Session, digest: Digest, definition: Definition
 ) -> Iterator[tuple[DefineFunction, Sequence[Buffer]]]:
-    """Yield the messages that send an engine a function, and the data that it still lacks."""
+    """Yield the messages, each with its buffers, that give an engine a pickled function.
+
+    Data that the function reads comes first, unless the engine has it already. All of it is
+    recorded as sent, so that later tasks only name the function by its `digest`.
+    """
     parts = definition.parts
     sizes = [(part, each.nbytes) for part, each in parts.items()]
     for part in engine.sent.add(digest, definition.nbytes, sizes):

@@ -96,9 +96,11 @@ def _end_holders(lock: int, end_by: int) -> None:
 
 
 def secrets_for(order: StartOrder) -> ClusterSecrets:
-    """Return the secrets of a controller on this host: the previous ones if there are any.
+    """Return the keys and addresses for a controller that is started here over SSH.
 
-    No peer shares memory with it, because most connect from another host through the login.
+    If the start `order` has those of a previous controller, they are reused, so that its
+    clients and engines can reconnect. Shared memory is turned off, because most peers connect
+    from another host through the SSH login.
     """
     options = from_json(order.options, ControllerOptions)
     network, heartbeat = options.network, options.heartbeat
@@ -138,7 +140,12 @@ class Watchdog:
         self._is_lost = False
 
     def run(self) -> int:
-        """Start the controller, wait for its end, and return the exit status."""
+        """Start the controller, watch over it until it exits, and return the exit status.
+
+        An earlier watchdog and controller of the cluster are killed first, and the runtime
+        directory is removed at the end. The status is `remote.LOST` if the controller was
+        killed because the process that manages the cluster stayed away.
+        """
         waking = signal_pipe(signal.SIGTERM, signal.SIGINT, SIGCHLD)
         ready, ready_writer = os.pipe()
         lock = take_place(Path(self._order.runtime_dir))
@@ -237,7 +244,12 @@ class Watchdog:
 
 
 def _take_descriptors() -> tuple[Lines, int]:
-    """Reserve standard input and output for the keeper; prints go to the log."""
+    """Reserve standard input and output for talking to the keeper over SSH.
+
+    The keeper is the process that manages the cluster. Return a reader of its orders and the
+    file descriptor for answers. Afterwards, anything printed goes to the log on standard error,
+    so that it cannot corrupt the answers.
+    """
     orders, answers = os.dup(0), os.dup(1)
     redirect(0)
     os.dup2(2, 1)
@@ -247,7 +259,13 @@ def _take_descriptors() -> tuple[Lines, int]:
 
 
 def _run_first_order(orders: Lines, answers: int) -> int:
-    """Wait for the first order, run its controller, and return the exit status."""
+    """Wait for the order to start a controller, run that, and return its exit status.
+
+    `orders` come over SSH from the keeper, the process that manages the cluster, and `answers`
+    is the file descriptor for replies. If an order to end arrives with the first one, this
+    starts nothing, and stops any earlier controller of the cluster. It raises `ClusterError` if
+    the keeper leaves without an order.
+    """
     while (lines := orders.receive()) is not None:
         if not lines:
             continue
@@ -263,7 +281,12 @@ def _run_first_order(orders: Lines, answers: int) -> int:
 
 
 def main() -> int:
-    """Run one controller; return its exit status."""
+    """Run the watchdog process, which an SSH login starts on the controller's host.
+
+    It reads from standard input which controller to start, runs it, and kills it if the process
+    that manages the cluster stays away. Return the controller's exit status, or 1 after an
+    error, which is logged.
+    """
     lead_group()
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     orders, answers = _take_descriptors()

@@ -17,7 +17,11 @@ from parallelz.store.record import keeps
 
 
 class Work(msgspec.Struct, gc=False):
-    """Everything that engines need to run tasks which were submitted together."""
+    """The function, arguments and options of tasks that were submitted together.
+
+    The scheduler sees only the headers of tasks. The controller keeps this payload until they
+    have ended, so that it can send them to an engine, and again for a retry.
+    """
 
     digest: Digest
     definition: Definition
@@ -34,12 +38,20 @@ class Work(msgspec.Struct, gc=False):
 
 
 class KeptResult(NamedTuple):
-    """The result of a task, kept for tasks that need it as an input."""
+    """The result of a task, kept for tasks that need it as an input.
+
+    `data` is the pickled value, and `buffers` are its large parts. The controller does not
+    unpickle it, but sends it to the engine along with each such task.
+    """
 
     data: bytes
     buffers: Sequence[Buffer]
 
     @property
     def is_large(self) -> bool:
-        """Whether the result is so large that the history normally keeps only its size."""
+        """Whether the result is so large that the history normally keeps only its size.
+
+        A restarted controller could not read it from there. So it is written to the disk if a
+        client leaves whose tasks need it as an input.
+        """
         return not keeps(len(self.data) + sum(map(size_of, self.buffers)))

@@ -174,7 +174,13 @@ class Board:
             self.alarms.set(batch.id, Alarm.UNPLACED, self.now_s + options.wait_timeout_s)
 
     def _awaits_inputs(self, batch: Batch, cause: str) -> bool:
-        """Fetch the inputs that a task lacks; return whether it must stay out of its queue."""
+        """Fetch the inputs that a task lacks; return whether it must stay out of its queue.
+
+        This is for a task that comes back from an engine although the results that it takes as
+        arguments are not at hand, because they were lost or the controller has restarted. A
+        task for one particular engine waits inside its queue, to keep the order. `cause` is
+        recorded for the task's story.
+        """
         if batch.id not in self.without_inputs:
             return False
         del self.without_inputs[batch.id]
@@ -222,19 +228,31 @@ class Board:
         return ""
 
     def reason_of_refusal(self, task: Batch) -> str:
-        """Return the reason of the last engine that refused a task, to append to a sentence."""
+        """Return why the last engine refused a task, as " (reason)", or "" if unknown.
+
+        An engine refuses a task by raising `UnmetDependency`. The text is appended to the error
+        message of a task for which no engine is left.
+        """
         reason = self.refusals.get(task.id)
         return f" ({reason})" if reason else ""
 
     # -- engines ---------------------------------------------------------------------------
 
     def notify_dependents(self) -> None:
-        """Tell dependent tasks which tasks have ended."""
+        """Pass the outcomes of the tasks that have just ended to the tasks that wait for them.
+
+        These become ready, or end as impossible, which is then passed on in turn. `end` only
+        queues the outcomes, so that a long chain of dependencies needs no recursion.
+        """
         while self._news:
             self.settle(self.waits, *self._news.popleft())
 
     def place(self, batch: Batch, engine: Engine) -> None:
-        """Place a ready batch, which has left its queue, on an engine."""
+        """Assign a ready batch to an engine, and order the controller to send it there.
+
+        The caller has taken the batch out of its queue. Its expected duration is added to the
+        engine time of its client, and its time limit starts if it is first on the engine.
+        """
         self.move(batch, PLACED, "placed", engine.id)
         if batch.placed_count < self.first_run:  # it is new, or had run before the restart
             batch.placed_count = self.first_run
@@ -294,12 +312,21 @@ class Board:
         return number in ended or self.tasks.at(session_id, number) is not None
 
     def has_ended(self, task_id: TaskId) -> bool:
-        """Whether a task is known to have ended."""
+        """Whether a task is known to have ended, with any outcome.
+
+        The scheduler drops a task when it ends, but remembers this fact until the client is
+        gone. That tells a late result or a repeated submission from one of a task that is not
+        known yet.
+        """
         parsed = parse_task_id(task_id)
         return parsed is not None and parsed[1] in self.ended[parsed[0]]
 
     def news_of(self, task_id: TaskId) -> News | None:
-        """Return how a task ended; None if it has not, or if that has been forgotten."""
+        """Return how a task ended; None if it has not, or if that has been forgotten.
+
+        This decides the dependency of a new task on an earlier one, without a query to the
+        history.
+        """
         session_id, number = parse_task_id(task_id) or (SessionId(""), -1)
         ended = self.ended.get(session_id)
         return None if ended is None else ended.news_of(number, task_id)
@@ -344,12 +371,14 @@ class Board:
             self.alarms.set(task.id, Alarm.OVERRUN, self.now_s + delay_s + limit_s)
 
     def recall_waiting(self, engine: Engine, *, is_direct: bool = True) -> None:
-        """Recall the tasks queued behind the one that an engine is running.
+        """Ask an engine to give back the tasks queued behind the one that it is running.
+
+        They can then run elsewhere, for example because this engine is late or about to leave.
 
         Parameters
         ----------
         is_direct
-            Whether to recall tasks, too, that were sent to this engine.
+            Whether to recall, too, the tasks that the user has sent to this particular engine.
         """
         current = engine.current
         if current is None:
@@ -360,7 +389,11 @@ class Board:
         self.recall(engine, [b for b in waiting if is_direct or not b.is_direct])
 
     def recall_last(self, engine: Engine, count: int) -> None:
-        """Recall the last balanced tasks that are queued on an engine, at most `count`."""
+        """Ask a busy engine to give back up to `count` tasks from the end of its queue.
+
+        Idle engines can then run them sooner. This stops at a task that the user has sent to
+        this particular engine, because no other may run it.
+        """
         batches: deque[Batch] = deque()
         batch = engine.placed.last
         while count and batch is not None and not batch.is_direct:
@@ -401,16 +434,20 @@ class Board:
         raised: ErrorInfo | None = None,
         ran_s: float | None = None,
     ) -> None:
-        """Answer the client and forget a batch; `notify_dependents` informs dependent tasks.
+        """End a batch of tasks with `status`: order the answer to its client, and forget it.
+
+        Tasks that depend on it learn of that only in `notify_dependents`.
 
         Parameters
         ----------
+        by_result
+            Whether the client gets the result that has just arrived from the engine.
         root
             What has kept it from running, if that is the end of another task; see `News`.
         raised
             The error that the task's own result reports; `error` is one of the controller's.
         ran_s
-            See `EndBatch`.
+            How long it had been running when its engine was lost.
         """
         if batch.state is READY:
             self._leave_queue(batch)
@@ -454,7 +491,11 @@ class Board:
                     self._news.append((task_id, News(task_id, HOW["ok"], ok, engine_id)))
 
     def _note_abort(self, batch: Batch, engine_id: EngineId) -> None:
-        """Keep the end of an aborted batch for its dependents, without an entry per task."""
+        """Remember that a whole batch was aborted, and queue that news for dependent tasks.
+
+        Tasks that are submitted later may depend on these, too. One range of numbers is stored
+        instead of an entry per task, so that aborting a huge map stays cheap.
+        """
         if (ended := self.ended.get(batch.session_id)) is not None:
             ended.aborted.append((range(batch.number, batch.end), batch.label))
         awaited = self.waits.by_task
@@ -472,7 +513,12 @@ class Board:
         error: ErrorInfo | None,
         root: str,
     ) -> None:
-        """Keep the details of failed tasks for their dependents and for overviews."""
+        """Remember how each task of a batch has failed, and queue that news for its dependents.
+
+        Their error messages can then name the cause, and the overview of the cluster can list
+        recent failures. `root` describes the end of another task, if that has kept these from
+        running.
+        """
         cause = HOW[status] if error is None else f"{error.ename}: {error.evalue}"
         how = f"could not run as {root}" if root else HOW[status]
         where = engine_id if engine_id >= 0 else None
@@ -549,7 +595,11 @@ class Board:
                 self.check_direct_tasks(engine)
 
     def fail_stopped(self, task: Batch, engine: Engine, ran_s: float | None = None) -> None:
-        """End a task that was stopped while it was running."""
+        """End a task that was stopped while it was running on `engine`, with the fitting error.
+
+        The client gets `TaskTimeout` if the task had exceeded its time limit, and otherwise
+        `TaskAborted`. `ran_s` is how long it had run, if its engine was lost.
+        """
         if task.stop is Stop.OVERRUN:
             error = overrun_of(task)
             self.end(task, "timeout", engine_id=engine.id, error=error, ran_s=ran_s)
@@ -559,7 +609,10 @@ class Board:
 
 
 def overrun_of(task: Batch) -> ErrorInfo:
-    """Return the error of a task that has exceeded its time limit."""
+    """Return the `TaskTimeout` error for a task that ran longer than its `max_runtime`.
+
+    The client gets it in place of a result. Its text names the limit.
+    """
     assert task.options is not None
     text = f"it ran longer than max_runtime = {task.options.max_runtime_s:g} s"
     return ErrorInfo("TaskTimeout", text)

@@ -89,7 +89,11 @@ def pause_s(placed_s: float, engine_count: int) -> float:
 
 
 def recall_cost_s(placed_count: int, engine_count: int) -> float:
-    """Return the cost in seconds of taking `placed_count` tasks back from their engines."""
+    """Estimate the seconds that it takes to get queued tasks back from busy engines.
+
+    `engine_count` engines hold `placed_count` tasks between them. The scheduler moves tasks to
+    idle engines only if waiting would cost more than this.
+    """
     return placed_count * RECALL_S + pace_s(engine_count - 1) / 2
 
 

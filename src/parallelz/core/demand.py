@@ -13,14 +13,17 @@ BACKLOG_S = 10.0
 
 
 class Change(NamedTuple):
-    """What to do about the engines of a cluster."""
+    """A decision of autoscaling: how many engines to start, and which idle ones to stop.
+
+    The default, `Change()`, leaves the cluster as it is.
+    """
 
     start_count: int = 0  # how many engines to start
     idle: tuple[EngineId, ...] = ()  # engines to end
 
 
 class Demand:
-    """Compares how busy a cluster is now with how busy it was.
+    """Decides how many engines an autoscaling cluster needs, from samples of its load.
 
     More engines are needed if tasks wait while no engine is idle. How many depends on how fast
     tasks have found an engine since the last sample, because their durations are unknown.
@@ -30,8 +33,8 @@ class Demand:
     count_min, count_max
         The minimum number of engines, which the oldest ones fill, and the maximum.
     idle_s
-        After this time without a task, another engine is not needed, unless a task was for
-        this engine and may have left something there.
+        After this time without a task, an engine beyond the minimum is stopped, unless a
+        task was for this engine and may have left something there.
     """
 
     def __init__(self, count_min: int, count_max: int, idle_s: float) -> None:

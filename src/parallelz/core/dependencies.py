@@ -38,7 +38,12 @@ class Wait:
     verdict: bool | None = None
 
     def count(self, news: News) -> None:
-        """Count one of the awaited tasks that has ended."""
+        """Update this dependency with the outcome `news` of one of the tasks that it awaits.
+
+        This sets `verdict` as soon as the dependency is met or can never be met. For example,
+        one failure decides a dependency that needs all tasks to succeed. For `follow`, it also
+        notes the engine on which the task ran.
+        """
         self.left -= 1
         is_wanted = self.dependency.success if news.ok else self.dependency.failure
         if is_wanted and news.ok is not None:
@@ -67,13 +72,19 @@ class Wait:
 
     @property
     def some_ids(self) -> str:
-        """The tasks it waits for, as messages name them."""
+        """The ids of the first few tasks that this dependency names, for an error message.
+
+        They are joined by commas, and "..." stands for those beyond `NAMED_COUNT_MAX`.
+        """
         ids = self.dependency.task_ids
         return ", ".join(ids[:NAMED_COUNT_MAX]) + ", ..." * (len(ids) > NAMED_COUNT_MAX)
 
     @property
     def error(self) -> ErrorInfo:
-        """The error of a task whose dependency is impossible."""
+        """The `ImpossibleDependency` error for the task, if this dependency cannot be met.
+
+        Its text tells the user why, such as "it depends on 'a' (client-3), which failed".
+        """
         verb = "follows" if self.is_place else "depends on"
         if self.unmet is None:
             text = f"it is to follow {self.some_ids}, which ran on several engines"
@@ -86,6 +97,9 @@ class Wait:
 
 class Waits:
     """An index from each awaited task to the dependencies that its end may satisfy.
+
+    When a task ends, the scheduler finds its dependents here without searching all waiting
+    tasks.
 
     Attributes
     ----------
@@ -115,7 +129,11 @@ class Waits:
         return settled
 
     def awaited_by(self, task: Batch) -> list[TaskId]:
-        """Return what a task waits for. Takes time linear in the number of awaited tasks."""
+        """Return the ids of the tasks that `task` still waits for.
+
+        This is for explaining to a user why a task has not started. It searches the whole
+        index, so it takes time linear in the number of awaited tasks.
+        """
         return [
             task_id
             for task_id, waits in self.by_task.items()

@@ -51,7 +51,11 @@ class Dispatcher:
                 return
 
     def _place_planned(self, choices: Iterable[tuple[Batch, Engine]]) -> bool:
-        """Place the first task of each batch on its engine; return whether there was any."""
+        """Place the first task of each batch on its engine; return whether there was any.
+
+        `choices` comes from the planner, which chooses engines for tasks with special needs,
+        such as reserved cores or memory. These tasks bypass the order of their queue.
+        """
         has_placed = False
         for batch, engine in choices:
             self.place_out_of_turn(self._tasks.alone(batch, batch.id), engine)
@@ -109,7 +113,12 @@ class Dispatcher:
                 self._move(self._tasks.cut(rest, number, end), site)
 
     def _siblings_of(self, task_id: TaskId) -> Iterator[tuple[TaskId, Batch]]:
-        """Yield the live tasks whose results will be combined with that of this one."""
+        """Yield the id and the batch of each live task that feeds the same task as this one.
+
+        For ``add(a, b)``, the siblings of `a` are `b` and `a` itself. Running them at the same
+        time and on one host saves memory and transfers. Consumers with more than
+        `SIBLINGS_COUNT_MAX` inputs are skipped.
+        """
         for wait in self._board.waits.by_task.get(task_id, ()):
             inputs = () if wait.task.options is None else wait.task.options.inputs
             if len(inputs) > SIBLINGS_COUNT_MAX or task_id not in inputs:
@@ -145,7 +154,12 @@ class Dispatcher:
                     queue.push(sibling, first=True)
 
     def _move(self, batch: Batch, site: str) -> None:
-        """Move a ready batch to the queue for the engines of the host with the id `site`."""
+        """Move a ready batch to the queue for the engines of the host with the id `site`.
+
+        That host becomes the batch's *home*, where it should preferably run, for example
+        because its results will be combined with others there. This avoids transfers of large
+        values.
+        """
         before, batch.home = self._roster.lane_of(batch), site
         self._requeue(batch, before)
 
@@ -153,7 +167,12 @@ class Dispatcher:
         self._roster.change_lane(task, before, must_fetch=self._locality.must_fetch(task))
 
     def _fill_next_lane(self) -> None:
-        """Compare the first batches of all queues, and place the one whose turn it is."""
+        """Place tasks from the queue whose turn it is, when several queues have ready tasks.
+
+        Each queue (*lane*) holds tasks that fit the same engines. The highest priority goes
+        first, then the client that has used the least engine time, and tasks that can run
+        anywhere go last. A queue that can place nothing now is skipped until it is woken again.
+        """
         best: tuple[Lane, Batch, Engine] | None = None
         best_rank = (0, 0.0, False)
         awake = self._roster.awake
@@ -217,7 +236,12 @@ class Dispatcher:
             self._attracting.append(batch)
 
     def may_have(self, engine: Engine, task: Batch) -> bool:
-        """Whether a ready task may run on this engine, which must still accept such tasks."""
+        """Whether a ready task may be placed on this engine out of turn.
+
+        A running task that waits for another one lends its engine to it, which avoids a
+        deadlock. The engine must meet the task's needs and still accept such tasks; it need not
+        have room.
+        """
         if task.is_direct:
             is_own = task.engine_ids == (engine.id,)
             return is_own and engine.takes_direct and not task.unresolved

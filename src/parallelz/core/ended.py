@@ -34,7 +34,11 @@ HOW = {
 
 
 class News(msgspec.Struct, frozen=True, gc=False):
-    """What dependent tasks learn about the end of a task."""
+    """The outcome of a task, as the tasks that depend on it need to know it.
+
+    Whether it succeeded, and on which engine, decides their dependencies. Its name and `how` it
+    ended go into the error message of a dependent task that can never run.
+    """
 
     name: str  # such as "'b' (client-7)"
     how: str  # such as "failed", or "could not run as 'a' (client-3) failed"
@@ -44,12 +48,22 @@ class News(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def root(self) -> str:
-        """The original cause, such as "'a' (client-3) failed"."""
+        """The text that names the first failure in a chain of dependent tasks.
+
+        An example is "'a' (client-3) failed". It is this task's own end, unless another task
+        kept it from running. Dependent tasks pass it on, so that their errors point to the real
+        cause.
+        """
         return self.cause or f"{self.name} {self.how}"
 
 
 class EndedTasks:
-    """Remembers which tasks of one client have ended. A client numbers its tasks from 0."""
+    """Remembers which tasks of one client have ended. A client numbers its tasks from 0.
+
+    The scheduler drops a task when it ends, but must still recognize a repeated submission, and
+    decide a later dependency on it. This takes at most a bit per task; the outcome and the
+    engine are kept only for recent ones.
+    """
 
     def __init__(self) -> None:
         self._full_below = 0  # blocks
@@ -75,7 +89,11 @@ class EndedTasks:
             self._arrived_end = end
 
     def is_new(self, number: int) -> bool:
-        """Whether no task with this number or a higher one has arrived or ended."""
+        """Whether no task with this number or a higher one has arrived or ended.
+
+        Such a submission cannot be a repetition after a broken connection, so the scheduler can
+        skip the search for a duplicate. False only means that it has to search.
+        """
         return number >= self._arrived_end and number >= self._end
 
     def add(self, number: int, engine_id: EngineId, *, ok: bool, count: int = 1) -> None:
@@ -114,7 +132,11 @@ class EndedTasks:
             self._full_below += 1
 
     def is_passed(self, number: int) -> bool:
-        """Whether a later task has ended, so that this one cannot arrive any more."""
+        """Whether the client's task `number`, or one with a higher number, has ended.
+
+        A client submits its tasks in order. So an unknown task with this number cannot be on
+        its way any more, and a task that depends on it need not wait for it to arrive.
+        """
         return number < self._end
 
     def __contains__(self, number: int) -> bool:
@@ -122,7 +144,11 @@ class EndedTasks:
         return block < self._full_below or bool(self._bits.get(block, 0) >> bit & 1)
 
     def news_of(self, number: int, task_id: TaskId) -> News | None:
-        """Return how a task ended, if that is still known."""
+        """Return whether an ended task succeeded and where it ran, for tasks that depend on it.
+
+        `number` is its number within the client, and `task_id` names it in messages. Return
+        None if it has not ended, or so long ago that the details were dropped.
+        """
         block, place = divmod(number, BLOCK_BITS)
         for details in (self._details, self._earlier_details):
             if (

@@ -55,7 +55,12 @@ class EngineArrived(Item, frozen=True):
 
 
 class EngineReachability(Item, frozen=True):
-    """The connections to an engine broke or are back. The engine may continue its tasks."""
+    """An event for the scheduler: the connections to an engine broke, or are back.
+
+    An unreachable engine gets no new tasks, but does not count as dead, because it may continue
+    those that it has. If `trouble` is given, the clients that wait for the engine are warned
+    with it.
+    """
 
     session_id: SessionId
     is_reachable: bool
@@ -63,14 +68,22 @@ class EngineReachability(Item, frozen=True):
 
 
 class EnginePaused(Item, frozen=True):
-    """An engine is paused on purpose for `span_s` seconds, which its task's limit excludes."""
+    """An event for the scheduler: an engine is paused on purpose for `span_s` seconds.
+
+    The time limit of its running task, or the kill of a task that does not stop, is postponed
+    by as much, so that the pause does not make the task time out.
+    """
 
     session_id: SessionId
     span_s: float
 
 
 class EnginesDismissed(Item, frozen=True):
-    """These engines were told to end and must not be relied on any more."""
+    """An event for the scheduler: these engines were told to exit.
+
+    They may still be connected, but must get no more tasks, which would be lost with them. With
+    `takes_direct`, they still run tasks that are addressed to them for a moment.
+    """
 
     engine_ids: list[EngineId]
     cause: str
@@ -88,7 +101,11 @@ class EnginesMissed(Item, frozen=True):
 
 
 class RecoveryBegan(Item, frozen=True):
-    """This controller replaces a dead one. Its earlier tasks follow, as submissions."""
+    """An event for the scheduler: this controller replaces a dead one.
+
+    The unfinished tasks from the history follow, as submissions. The scheduler holds them back,
+    because the earlier `engines` may still be running them, and must report first.
+    """
 
     engines: list[EngineInfo]  # those that the dead controller had
 
@@ -109,14 +126,23 @@ class RecoveryMayEnd(Item, frozen=True):
 
 
 class ClientReturns(Item, frozen=True):
-    """A client has returned and repeats messages that may have arrived before."""
+    """An event for the scheduler: a client has reconnected after a controller restart.
+
+    Until `ClientReturned`, it repeats messages that may have arrived before. `awaited` has the
+    ranges of its task numbers that still lack an answer; its other earlier tasks must not run
+    again.
+    """
 
     session_id: SessionId
     awaited: list[tuple[int, int]]  # ranges of task numbers without an answer: first and last
 
 
 class ClientReturned(Item, frozen=True):
-    """A reconnected client has repeated its earlier messages; all further ones are new."""
+    """An event for the scheduler: a client will send no more tasks from before a restart.
+
+    It has reconnected and repeated its earlier messages, so all further ones are new, or the
+    controller has given up waiting for it.
+    """
 
     session_id: SessionId
 
@@ -140,13 +166,21 @@ class ResultKept(Item, frozen=True):
 
 
 class ClientForgotten(Item, frozen=True):
-    """A client will not return, so nothing must be kept for it."""
+    """An event for the scheduler: a client is gone and will not return.
+
+    The scheduler can drop what it remembers about that client, such as which of its tasks have
+    ended.
+    """
 
     session_id: SessionId
 
 
 class PastEnd(Item, frozen=True):
-    """How a task ended that the core had forgotten."""
+    """The outcome of a task that ended long ago, as the history has recorded it.
+
+    The scheduler forgets ended tasks, but a new task may depend on one. This says whether it
+    succeeded and on which engine it ran, which decides that dependency.
+    """
 
     ok: bool
     how: str  # such as "failed"
@@ -165,7 +199,11 @@ class EndsFound(Item, frozen=True):
 
 
 class ValueProvided(Item, frozen=True):
-    """Says whether the result of a task, which `AskValues` has requested, is now available."""
+    """An event for the scheduler: the answer to `AskValues` for the result of one task.
+
+    Other tasks wait for that result as an input. If `is_held`, it is available and they can go
+    on. Otherwise it cannot be had, and they fail.
+    """
 
     task_id: TaskId
     is_held: bool
@@ -183,7 +221,12 @@ class InputsAwaited(Item, frozen=True):
 
 
 class InputLost(Item, frozen=True):
-    """A placed task was not sent to its engine, because one of its inputs is lost."""
+    """An event for the scheduler: a placed task was not sent, because it lacks an input.
+
+    The input is a large result of another task, which is lost or not yet on the engine's host.
+    The scheduler takes the task and those behind it back from the engine, so that it can wait
+    for its inputs again. `run` is the number of the placement.
+    """
 
     task_id: TaskId
     run: int
@@ -233,7 +276,11 @@ Event = (
 
 
 class BatchAction(Item, frozen=True):
-    """Base of the actions that concern consecutive tasks of a client."""
+    """The base of the scheduler's orders to send or to end a range of one client's tasks.
+
+    It names `count` tasks from `number` on, so that one small object serves for a large part of
+    a map. The controller finds their arguments under the number `origin`.
+    """
 
     session_id: SessionId
     number: int  # of the first task
@@ -241,13 +288,21 @@ class BatchAction(Item, frozen=True):
     origin: int  # the number under which their arguments are stored
 
     def task_ids(self) -> list[TaskId]:
-        """Return the ids of the tasks."""
+        """Return the id of each task that this action concerns, in order.
+
+        The action itself stores only a range of task numbers, which is cheaper for a large map.
+        """
         end = self.number + self.count
         return [task_id_of(self.session_id, number) for number in range(self.number, end)]
 
 
 class PlaceBatch(BatchAction, frozen=True):
-    """Send the tasks to the engine."""
+    """An action for the controller: send consecutive tasks to the engine `engine_id`.
+
+    The scheduler has chosen that engine, and the controller adds the function and the
+    arguments. `run` numbers this placement, so that it can be told from an earlier one of the
+    same tasks.
+    """
 
     engine_id: EngineId
     run: int  # number of this placement
@@ -270,7 +325,11 @@ class EndBatch(BatchAction, frozen=True):
 
 
 class RecallTasks(Item, frozen=True):
-    """Ask the engine to return these tasks if it has not started them."""
+    """An action for the controller: ask an engine to return tasks that it has not started.
+
+    Engines get tasks in advance. The scheduler takes them back if they can run sooner
+    elsewhere, for example. `runs` says which placement of each task is meant.
+    """
 
     engine_id: EngineId
     task_ids: list[TaskId]
@@ -278,7 +337,11 @@ class RecallTasks(Item, frozen=True):
 
 
 class StopTask(Item, frozen=True):
-    """Interrupt a task if the engine is running the attempt with the number `run`."""
+    """An action for the controller: tell an engine to interrupt a running task.
+
+    For example, the task was cancelled or has exceeded its time limit. `run` is the number of
+    the attempt that is meant, so that a late order cannot hit a later attempt.
+    """
 
     engine_id: EngineId
     task_id: TaskId
@@ -287,39 +350,63 @@ class StopTask(Item, frozen=True):
 
 
 class KillEngine(Item, frozen=True):
-    """Kill the engine's process and have another engine started in its place."""
+    """An action for the controller: kill an engine, and have another started in its place.
+
+    This is the last resort for a task that was cancelled or ran too long, and does not stop
+    when it is interrupted.
+    """
 
     engine_id: EngineId
     reason: str
 
 
 class ReleaseEngine(Item, frozen=True):
-    """Tell the engine to end: it was drained and has nothing left to do."""
+    """An action for the controller: let a drained engine exit, because it has no tasks left.
+
+    Draining removes an engine without losing work: it gets no new tasks, and finishes those
+    that it has.
+    """
 
     engine_id: EngineId
 
 
 class MeasureHost(Item, frozen=True):
-    """Ask the supervisors of these engines to measure the memory use on their host."""
+    """An action for the controller: have the memory use on these engines' host measured.
+
+    Their supervisors answer with `EnginesMeasured`. The scheduler needs that to know whether a
+    task that reserves memory fits there.
+    """
 
     engine_ids: list[EngineId]
 
 
 class LookUpTasks(Item, frozen=True):
-    """Look up in the history how these tasks ended."""
+    """An action for the controller: look up in the history how these tasks ended.
+
+    A new task depends on them, but the scheduler does not know them, or no longer. The answer
+    is the event `EndsFound`.
+    """
 
     task_ids: list[TaskId]
 
 
 class AskValues(Item, frozen=True):
-    """Get the results of these tasks from the client that has them, or from the history."""
+    """An action for the controller: fetch the results of tasks that have ended earlier.
+
+    Another task needs them as inputs. They come from the client `session_id`, which has them,
+    or from the history. The event `ValueProvided` answers for each.
+    """
 
     session_id: SessionId
     task_ids: list[TaskId]
 
 
 class Warn(Item, frozen=True):
-    """Show the user of one client a warning."""
+    """An action for the controller: send the warning `text` to the client `session_id`.
+
+    The scheduler does no I/O, so this is how it tells a user of a problem, such as tasks that
+    find no engine. The warning is dropped if the client is gone.
+    """
 
     session_id: SessionId
     text: str

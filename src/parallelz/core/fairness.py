@@ -32,7 +32,11 @@ class Shares:
         self._present_s = 0.0  # the clock of the client that was served last
 
     def of(self, session_id: SessionId) -> float:
-        """Return a client's clock: the seconds of engine time that count as used by it."""
+        """Return a client's clock: the seconds of engine time that count as used by it.
+
+        The scheduler compares clocks to serve the client that has had the least. An unknown
+        client starts level with the one that was served last.
+        """
         return self._used_s.get(session_id, self._present_s)
 
     def enter(self, session_id: SessionId) -> float:
@@ -52,7 +56,12 @@ class Shares:
         self._used_s[session_id] = used_s + expected_s
 
     def charge(self, session_id: SessionId, more_s: float) -> None:
-        """Add to a client's used engine time the seconds by which a task overran."""
+        """Add `more_s` seconds to the engine time that a client has used.
+
+        A task is first counted with its expected duration on one engine. This corrects the
+        count if it ran longer, or keeps other engines idle for its cores, so that the client
+        gets no more than its fair share.
+        """
         if session_id in self._used_s:
             self._used_s[session_id] += more_s
 
@@ -134,7 +143,11 @@ class FairQueue:
         self.count += batch.count
 
     def head(self) -> Batch | None:
-        """Return the batch whose turn it is, without removing it."""
+        """Return the batch that should get an engine next, without removing it.
+
+        Among the tasks with the highest priority, it is the first batch of the client that has
+        used the least engine time. Return None if the queue is empty.
+        """
         if not self.count:
             return None
         level = self._top()
@@ -151,12 +164,20 @@ class FairQueue:
                 return line.batches.first
 
     def heads(self) -> list[Batch]:
-        """Return the first ready batch of each client at each priority."""
+        """Return the first ready batch of each client at each priority.
+
+        They stay in the queue. These are the candidates to start next: if one must wait, as for
+        free cores, it holds up only the tasks of its own client and priority.
+        """
         lines = (line for level in self._levels.values() for line in level.lines.values())
         return [line.batches.first for line in lines if line.batches.first is not None]
 
     def head_beside(self, batch: Batch) -> Batch | None:
-        """Return the first ready batch with the client and the priority of this one."""
+        """Return the first ready batch with the same client and priority as `batch`.
+
+        Return None if there is none. `batch` need not be in this queue. After placing a task,
+        the planner finds the next one in the same line this way.
+        """
         level = self._levels.get(batch.priority)
         line = None if level is None else level.lines.get(batch.session_id)
         return None if line is None else line.batches.first
@@ -174,7 +195,11 @@ class FairQueue:
         raise IndexError("nothing is ready")
 
     def remove(self, batch: Batch) -> None:
-        """Remove a batch, whether or not it is its turn."""
+        """Remove a batch of tasks from this queue, wherever it stands in it.
+
+        A batch leaves when it is placed on an engine, moves to another queue, or ends without
+        running, as after a cancellation.
+        """
         level = self._levels[batch.priority]
         line = level.lines[batch.session_id]
         line.batches.remove(batch)
@@ -192,7 +217,10 @@ class FairQueue:
             del self._priorities[bisect_left(self._priorities, batch.priority)]
 
     def counts(self) -> Counter[SessionId]:
-        """Return the number of ready tasks of each client."""
+        """Return how many tasks of each client wait in this queue; omit clients with none.
+
+        This tells whom to warn if the queue is stuck, and whose tasks to show in an overview.
+        """
         counts: Counter[SessionId] = Counter()
         for level in self._levels.values():
             for session_id, line in level.lines.items():
@@ -201,7 +229,11 @@ class FairQueue:
         return counts
 
     def first_of(self, session_id: SessionId) -> Batch | None:
-        """Return the ready batch of a client that comes before its others."""
+        """Return the batch of one client that is next in this queue; None if it has none.
+
+        It is the first at the client's highest priority, and stays in the queue. Unlike `head`,
+        this ignores whose turn it is.
+        """
         for priority in reversed(self._priorities):
             line = self._levels[priority].lines.get(session_id)
             if line is not None and line.batches.count:
@@ -209,7 +241,11 @@ class FairQueue:
         return None
 
     def batches(self) -> list[Batch]:
-        """Return all ready batches, by priority, then by client."""
+        """Return all batches in this queue, highest priority first, then grouped by client.
+
+        This is not the order in which they will run, because clients take turns. The list is a
+        snapshot, so the caller may end or move the batches while it iterates.
+        """
         return [
             batch
             for priority in reversed(self._priorities)

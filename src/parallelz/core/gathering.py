@@ -39,7 +39,12 @@ class _Meeting:
 
 
 class Gathering:
-    """Chooses the host on which the scattered inputs of a task meet, and sends them there."""
+    """Chooses the host on which the scattered inputs of a task meet, and sends them there.
+
+    This starts while its other inputs are still being computed. Otherwise, in a shuffle, all
+    transfers would wait for the last input, and processors and network would take turns being
+    idle.
+    """
 
     def __init__(self, board: Board, wanted: Mapping[TaskId, Collection[TaskId]]) -> None:
         self._tasks, self._roster, self._locations = board.tasks, board.roster, board.locations
@@ -120,7 +125,12 @@ class Gathering:
                 del self._queues[site]
 
     def _is_due(self, value: Value, task: Batch, site: Site) -> bool:
-        """Return whether only `task` needs a value, and the task should still run at `site`."""
+        """Return whether it still makes sense to move an input to the host `site` early.
+
+        That is so if `task` is the only one that needs `value`, and either still waits for
+        other inputs or is queued for that host. Both may have changed since the transfer was
+        planned.
+        """
         is_expected = task.state is WAITING or (task.state is READY and task.home == site.id)
         return is_expected and len(self._wanted.get(value.task_id, ())) == 1
 
@@ -142,9 +152,11 @@ class Gathering:
 
 
 def _main_site(nbytes: Counter[str]) -> str:
-    """Return the id of the host that has most of the bytes; "" if they are scattered.
+    """Return the id of the host that has most of a task's input bytes; "" if none has.
 
-    `nbytes` has the number of bytes on each host.
+    `nbytes` has the number of bytes on each host, and "most" means more than `SCATTERED_SHARE`.
+    The task should run on such a host, because little has to move then. Without one, the inputs
+    count as scattered.
     """
     ((site_id, most_bytes),) = nbytes.most_common(1)
     return site_id if most_bytes > SCATTERED_SHARE * nbytes.total() else ""

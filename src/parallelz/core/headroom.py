@@ -26,10 +26,13 @@ SUMS_COUNT_MAX = 1000
 class Headroom:
     """Keeps track of how much memory each host has left for tasks (`Host.room_bytes`).
 
+    Other processes use a changing part of it. So supervisors are asked to measure it while
+    tasks reserve memory, which keeps the scheduler from starting more of them than fit.
+
     Attributes
     ----------
     due_s
-        When a task that waits should ask again. The planner resets it.
+        When a waiting task should ask for a measurement again. The planner resets it.
     """
 
     def __init__(self, roster: Roster, hosts: Hosts) -> None:
@@ -71,7 +74,11 @@ class Headroom:
         return host.is_awaited
 
     def refresh(self, host: Host, now_s: float) -> None:
-        """Request a measurement of a host's free memory if the last one is too old."""
+        """Request a measurement of a host's free memory if the last one is too old.
+
+        Other processes change how much is left for tasks that reserve memory. The request is
+        only queued for `take_requests`, and none is made for a host that cannot be measured.
+        """
         if host.is_measurable and now_s >= _expiry_s(host):
             self._ask(host, now_s)
 
@@ -81,12 +88,19 @@ class Headroom:
         self._requests.append(MeasureHost([*host.engines]))
 
     def take_requests(self) -> list[Action]:
-        """Return the requests to measure hosts that were made since the last call."""
+        """Return and clear the queued requests to measure the free memory of hosts.
+
+        The scheduler does no I/O, so it hands them to the controller as actions.
+        """
         requests, self._requests = self._requests, []
         return requests
 
     def note(self, event: EnginesMeasured, now_s: float) -> list[Warn]:
-        """Record what a supervisor has measured; warn about reservations that cannot be met."""
+        """Update how much memory a host has for tasks, from a supervisor's measurement.
+
+        Return a warning for each client whose running task reserves more than that, because the
+        task may be killed. Each client is warned only once.
+        """
         usage: dict[EngineId, EngineMemory] = {}
         for session_id, each in event.usage.items():
             if (engine := self._roster.by_session.get(session_id)) is not None:

@@ -34,7 +34,11 @@ EngineOrHost = EngineId | str
 
 
 class Record:
-    """The failures of a function on one engine or host since it last succeeded there."""
+    """The failures of a function on one engine or host since it last succeeded there.
+
+    The scheduler decides from these counts whether the place is faulty, as when a package is
+    missing there. If so, it gets no tasks of that function until `until_s`.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -57,7 +61,11 @@ class Record:
 
 
 class Records:
-    """The failures of one function, by engine and by host."""
+    """The failures of one function, by engine and by host.
+
+    The successes are counted, too. Together they show whether one place is faulty and should
+    get no tasks of the function, or whether the function just fails now and then anywhere.
+    """
 
     def __init__(self) -> None:
         self.by_place: dict[EngineOrHost, Record] = {}
@@ -96,7 +104,13 @@ class Health:
     def fail(
         self, function: str, task: Batch, engine: EngineInfo, error: str, now_s: float
     ) -> None:
-        """Record that an attempt at a task has failed, and add it to the task's failures."""
+        """Record that an attempt at a task has failed on an engine, with the text `error`.
+
+        The failure is added to the task, so that its retry goes elsewhere. It is also counted
+        for the engine and its host, under the key `function`. An engine on which several
+        failures await their retries gets no tasks of that function for a while, or it would use
+        up a retry of every waiting task.
+        """
         records = self.by_function.get(function)
         if records is None:
             if not task.retries_left:
@@ -158,7 +172,12 @@ class Health:
         return warnings
 
     def _settle(self, records: Records, task: Batch) -> None:
-        """Record that the first retry of a task has ended."""
+        """Stop counting a task's first failure as pending, because its retry has ended.
+
+        An engine is paused for a function while several of its failures await their retries.
+        This lifts that pause when few enough are left, unless the engine has been set aside as
+        faulty. `records` has the failures of the task's function.
+        """
         if len(task.failures) != 1:
             return
         record = records.by_place.get(task.failures[0].engine_id)
@@ -187,12 +206,20 @@ class Health:
                 yield failure.engine_id, engine
 
     def forget(self, engine_id: EngineId) -> None:
-        """Drop the records of an engine that is gone; those of its host remain."""
+        """Drop the counts of task failures on an engine that has left the cluster.
+
+        They only served to keep tasks away from it. Those of its host remain, because the other
+        engines there may have the same fault.
+        """
         for records in self.by_function.values():
             records.by_place.pop(engine_id, None)
 
     def paused(self, now_s: float) -> dict[str, dict[EngineOrHost, Record]]:
-        """Return the engines and hosts that get no tasks of a function now, by function."""
+        """Return the engines and hosts that get no tasks of a function now, by function.
+
+        They are paused because the function keeps failing there. Each comes with its record of
+        failures. This also sets `due_s` to the time when the first of these pauses ends.
+        """
         found: dict[str, dict[EngineOrHost, Record]] = {}
         self.due_s = math.inf
         for function, records in self.by_function.items():
@@ -213,5 +240,9 @@ def key_of(name: str, batch: Batch) -> str:
 
 
 def name_in(key: str) -> str:
-    """Return how messages name the function with this key."""
+    """Return the function name in a key that `key_of` has made, to show it in a warning.
+
+    The key of a lambda also contains its digest, which is cut off. Without a name, the result
+    is "a function".
+    """
     return key.partition("\n")[0] or "a function"

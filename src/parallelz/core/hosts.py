@@ -32,6 +32,9 @@ class EngineMemory(NamedTuple):
     """The memory that an engine used when it was last measured.
 
     `task_bytes` is the part that its task used, and `other_bytes` is the rest.
+
+    The sum of `task_bytes` on a host counts as memory that tasks can get, although it is not
+    free at the moment.
     """
 
     task_bytes: int
@@ -39,12 +42,19 @@ class EngineMemory(NamedTuple):
 
 
 def options_of(task: Batch) -> TaskOptions:
-    """Return the options of a task, which may be the defaults."""
+    """Return the options of a task, or the default options if it has none.
+
+    Most tasks have `options=None`. This lets callers read a field such as `memory_bytes`
+    without checking for that.
+    """
     return task.options or NO_OPTIONS
 
 
 def memory_limit_of(engine: Engine) -> float:
-    """Return above how many bytes an engine is killed."""
+    """Return the memory use in bytes above which an engine is killed; infinity if none.
+
+    A task that reserves more than this must not be placed on that engine.
+    """
     return engine.info.peer.memory_limit or math.inf
 
 
@@ -72,7 +82,11 @@ class Host:
 
     @property
     def core_count(self) -> int:
-        """The number of cores of the host or job, but at least one for each engine."""
+        """The number of cores of the host or job, but at least one for each engine.
+
+        Tasks with the option `cores` reserve from this number. Each engine stands for an equal
+        share of it.
+        """
         return max(self._core_count, len(self.engines))
 
     def add(self, engine: Engine) -> None:
@@ -101,7 +115,11 @@ class Host:
         )
 
     def is_large_enough(self, task: Batch) -> bool:
-        """Return whether a task would fit if nothing else ran here."""
+        """Return whether this host has the cores and memory for a task if nothing else runs.
+
+        If not, the task can never run here, so there is no point in waiting for other tasks to
+        finish.
+        """
         needs = options_of(task)
         return needs.core_count <= self.core_count and needs.memory_bytes <= self.memory_bytes
 
@@ -131,7 +149,12 @@ class Host:
         return wanted_count if wanted_count <= peer.engine_count_max else 0
 
     def engines_for(self, task: Batch) -> int:
-        """Return how many engines like these a job needs to have room for a task."""
+        """Return how many engines a batch job must have so that a task fits into it.
+
+        Each engine is assumed to bring as many cores and as much memory as one on this host.
+        Adaptive scaling needs the number to request a job for a task that reserves cores or
+        memory.
+        """
         memory_count = options_of(task).memory_bytes * len(self.engines) / self.memory_bytes
         return max(1 + self.owed_count([task]), math.ceil(memory_count))
 
@@ -186,10 +209,14 @@ def why_too_large(task: Batch, hosts: list[Host]) -> str:
 class Hosts:
     """All hosts with engines, and the cores and memory that running tasks have reserved there.
 
+    The scheduler starts a task with `cores` or `memory` only where enough is left, and keeps
+    other engines there idle (*held*) so that the task gets its cores.
+
     Attributes
     ----------
     changed
-        The hosts that may hold the wrong engines until `hold` is called.
+        The hosts whose reservations or engines have changed, so that `hold` must choose
+        their idle engines again.
     """
 
     def __init__(self, roster: Roster) -> None:
@@ -203,7 +230,11 @@ class Hosts:
         self._group_of: dict[Batch, str] = {}
 
     def add(self, engine: Engine, end_s: float) -> None:
-        """Add an engine to its host. `end_s` is when its batch job ends, or infinity."""
+        """Register a new engine with its host, whose cores and memory tasks can then reserve.
+
+        The host is created with its first engine. `end_s` is when the engine's batch job ends,
+        or infinity.
+        """
         peer = engine.info.peer
         key = (peer.host_id, peer.job)
         host = self.of[engine.id] = self.by_key.get(key) or Host(peer)
@@ -214,7 +245,11 @@ class Hosts:
             self.changed[host] = None
 
     def remove(self, engine: Engine) -> None:
-        """Remove an engine, and end the reservations of its tasks."""
+        """Remove a departed engine from its host, and free what its tasks had reserved.
+
+        A host without engines is removed, too. Its size is remembered in `gone`, so that a
+        large task can wait for such a host to return instead of failing.
+        """
         for batch in engine.placed:
             self.release(batch, engine)
         host = self.of.pop(engine.id)
@@ -229,13 +264,21 @@ class Hosts:
             self.changed[host] = None
 
     def of_lane(self, lane: Lane) -> list[Host]:
-        """Return the hosts that have an engine which may run the tasks queued in `lane`."""
+        """Return the hosts that have an engine which may run the tasks queued in `lane`.
+
+        A lane is a queue of ready tasks that fit the same engines. So these are the hosts to
+        check for enough cores and memory for such a task.
+        """
         return [
             h for h in self.by_key.values() if not lane.engines.keys().isdisjoint(h.engines)
         ]
 
     def on_machine(self, host_id: str) -> list[Engine]:
-        """Return the engines of all jobs on a machine."""
+        """Return all engines on the machine `host_id`, whichever batch job they belong to.
+
+        Each job counts as a `Host` of its own, but a function that keeps failing on a machine
+        must be kept off all its engines.
+        """
         hosts = (host for host in self.by_key.values() if host.peer.host_id == host_id)
         return [engine for host in hosts for engine in host.engines.values()]
 
@@ -257,7 +300,11 @@ class Hosts:
         self._set_held(engine, is_held=True)
 
     def release(self, task: Batch, engine: Engine) -> None:
-        """End the reservation of a task, if it has one."""
+        """Free the cores and memory that a task has reserved, because it leaves its engine.
+
+        It also stops counting towards `max_running`. The host is marked as changed, even if the
+        task has reserved nothing, so that engines which were kept idle can get tasks again.
+        """
         host, needs = self.of[engine.id], options_of(task)
         self.changed[host] = None
         if host.booked.pop(task, None) is None:
@@ -272,15 +319,28 @@ class Hosts:
 
     @property
     def has_reserved_memory(self) -> bool:
-        """Whether any running task has the flag `memory`."""
+        """Whether any running task has reserved memory with the option `memory`.
+
+        If none has, the next such task starts a new round of work, and earlier measurements of
+        free memory are not trusted.
+        """
         return any(self._machine_bytes.values())
 
     def wanted_bytes(self, task: Batch, host: Host) -> float:
-        """Return the free memory that a task waits for: at most all that tasks can get."""
+        """Return how many bytes must be unreserved on a host before a task can start there.
+
+        It is the memory that the task asks for, but at most all that other processes leave to
+        tasks. Without that cap, the task would wait forever on a crowded host.
+        """
         return min(options_of(task).memory_bytes, host.room_bytes)
 
     def free_bytes(self, host: Host) -> float:
-        """Return how much memory is not reserved. Jobs without a limit share the machine's."""
+        """Return how many bytes of a host's memory further tasks can still reserve.
+
+        This is what other processes leave, minus the reservations of running tasks. Batch jobs
+        without a memory limit share their machine's memory, so the reservations of all jobs on
+        it count as well.
+        """
         machine_bytes = host.peer.memory_bytes or math.inf
         return min(
             host.room_bytes - host.reserved_bytes,
@@ -299,6 +359,10 @@ class Hosts:
 
     def hold(self, host: Host, task: Batch | None, runners: Collection[EngineId]) -> None:
         """Keep engines of a host idle so that running tasks and a waiting `task` have cores.
+
+        A task that reserves several cores runs on one engine, but uses the cores of others.
+        These are *held*: they get no load-balanced tasks. Engines that need not be held any
+        more are released.
 
         Parameters
         ----------

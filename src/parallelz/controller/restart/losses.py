@@ -30,7 +30,12 @@ class _Loss:
 
 
 class Losses:
-    """Delays recording the loss of an engine until the fate of all its tasks is stored."""
+    """Delays recording the loss of an engine until the fate of all its tasks is stored.
+
+    A restarted controller waits only for the engines that the history lists as present. If a
+    loss were stored before the ends of the engine's tasks, a restart in between would run these
+    tasks again.
+    """
 
     def __init__(self, recovery: Recovery, recording: Recording, sessions: Sessions) -> None:
         self._recovery = recovery
@@ -43,14 +48,23 @@ class Losses:
         return len(self._losses)
 
     def add(self, engine: Session, death: EngineDied) -> None:
-        """Note a lost engine, to be recorded later; the scheduler has handled its loss."""
+        """Queue the loss of an engine for the history; the scheduler has handled it already.
+
+        `check_timers` records it once the ends of the engine's tasks are stored. In the other
+        order, a controller restart could run these tasks again.
+        """
         loss = self._loss_of(death)
         loss.engine = engine
         loss.clients |= self._recovery.clients_claimed_by(engine.id)
         loss.is_in_doubt |= not engine.has_joined and death.started_count < 0
 
     def add_report(self, supervisor: Link, death: EngineDied) -> None:
-        """Delay acknowledging a supervisor's report of a dead engine until it is recorded."""
+        """Delay acknowledging a supervisor's report of a dead engine until it is recorded.
+
+        The supervisor keeps an unacknowledged report. So if the controller crashes before the
+        history has the loss, the next controller still learns of it, and does not wait for the
+        engine in vain.
+        """
         loss = self._loss_of(death)
         loss.is_in_doubt &= death.started_count < 0
         loss.clients |= {session_of(t) for t in death.started if self._recovery.is_claimed(t)}
@@ -61,7 +75,11 @@ class Losses:
         return self._losses.setdefault(death.session_id, _Loss(death.cause, set()))
 
     def client_has_returned(self, client: SessionId) -> None:
-        """Note that a client sends no more tasks from before the restart."""
+        """Note that a client sends no more tasks from before the restart.
+
+        The record of an engine's loss waits for the clients that may resubmit tasks which the
+        engine had started. It need not wait for this one any more.
+        """
         for loss in self._losses.values():
             loss.clients.discard(client)
 
@@ -70,8 +88,9 @@ class Losses:
         return self._check_s if self._losses else None
 
     def check_timers(self, now_s: float, *, awaits_clients: bool) -> None:
-        """Record the lost engines for whose tasks nothing remains to be decided.
+        """Write to the history the lost engines for whose tasks nothing is left to decide.
 
+        Recording a loss earlier could make these tasks run again after a controller restart.
         `awaits_clients` means that clients may still send tasks from before a restart again.
         """
         if not self._losses or now_s < self._check_s:

@@ -85,7 +85,12 @@ class _Missing(NamedTuple):
 
 
 class _Resume:
-    """A client that reconnects after a restart, while the history looks up its tasks."""
+    """The state of one client's reconnection after a controller restart.
+
+    It tracks which of the client's tasks remain to be looked up in the history, and which
+    nobody knows. The client's messages wait until the lookup is over, so that a task that has
+    ended does not run again.
+    """
 
     def __init__(self, session: Session, message: ResumeTasks) -> None:
         self.session = session
@@ -99,7 +104,12 @@ class _Resume:
         self._to_ask: Iterator[TaskId] = iter(())
 
     def begin(self) -> None:
-        """Start the lookup, now that all messages that the client repeats have arrived."""
+        """Prepare the list of a returning client's tasks to look up in the history.
+
+        These are the tasks whose results it awaits, and those that it has submitted again. So
+        call this when all the messages that it repeats have arrived. `next_ids` then hands out
+        the ids.
+        """
         self.has_begun = True
         awaited = NumberRanges(self.awaited)
         sent_again = {
@@ -117,7 +127,12 @@ class _Resume:
                 yield task_id_of(self.session.id, number)
 
     def next_ids(self, is_pending: Callable[[TaskId], bool]) -> list[TaskId]:
-        """Return the next ids to look up, or [] if there are no more."""
+        """Return the next task ids of a returning client to look up in the history.
+
+        Return [] if there are no more. Tasks for which `is_pending` is true are skipped,
+        because they are known to be unfinished. The same ids are returned until the caller
+        removes them from `asked`, so that a failed query can be repeated.
+        """
         if not self.asked:
             ids = (task_id for task_id in self._to_ask if not is_pending(task_id))
             self.asked = list(dict.fromkeys(islice(ids, LOOKED_UP_COUNT)))
@@ -164,13 +179,22 @@ class Rejoining:
 
     @property
     def is_open(self) -> bool:
-        """Whether peers may still return, and results of unknown tasks may still arrive."""
+        """Whether the period after a controller restart lasts in which peers may return.
+
+        During it, the result of an unknown task must be kept, because its client may still
+        submit the task again.
+        """
         return self._until_s is not None
 
     # -- engines ---------------------------------------------------------------------------
 
     def engine_returned(self, session: Session, message: EngineReturned, now_s: float) -> None:
-        """Handle what a returning engine had started, then its earlier messages."""
+        """Take back an engine that has reconnected after a controller restart.
+
+        `message` says which tasks it had started, so that the scheduler does not run them a
+        second time. Only then are the engine's other messages handled, which have waited for
+        this one.
+        """
         session.is_introduced = True
         if not session.is_returning:
             return  # it repeats what it told an earlier controller
@@ -208,7 +232,11 @@ class Rejoining:
                 self._tasks.handle(message, engine, now_s, buffers, places=False)
 
     def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
-        """Return whether this controller has placed all of these tasks on their sender."""
+        """Return whether this controller placed all reported tasks on the engine `source`.
+
+        Then the report can be handled as a whole. Otherwise some tasks may be from before a
+        restart and still unknown, so each result must be handled on its own.
+        """
         engine, numbers = self._scheduler.roster.by_session.get(source), message.each_number
         if engine is None or not isinstance(numbers, range):
             return False
@@ -228,9 +256,10 @@ class Rejoining:
         self._tasks.handle(kept, stray.engine, now_s)
 
     def _is_unasked(self, engine: SessionId) -> bool:
-        """Return whether an engine gives back tasks that an earlier controller had recalled.
+        """Return whether this controller has no open request that an engine give back tasks.
 
-        This controller may have given it the same tasks again.
+        If the engine gives some back anyway, it answers an earlier controller. That answer must
+        be ignored, because this controller may have given it the same tasks again.
         """
         known = self._scheduler.roster.by_session.get(engine)
         return known is None or not known.recall_count
@@ -253,7 +282,12 @@ class Rejoining:
     def engine_died(
         self, link: Link, death: EngineDied, buffers: Sequence[Buffer], now_s: float
     ) -> None:
-        """Handle the death of an engine, perhaps an earlier one, and its last results."""
+        """Handle a supervisor's report that an engine has died, with its last results.
+
+        The results are handled first, so that finished tasks do not count as lost; `buffers`
+        has their large data. The engine may be from before a controller restart, and unknown to
+        this controller. The report is acknowledged on `link` only when the loss is recorded.
+        """
         session = self._sessions.by_id.get(death.session_id)
         if session is not None and session.role != "engine":
             return
@@ -275,7 +309,12 @@ class Rejoining:
         self._losses.add_report(link, death)
 
     def _drop_strays(self, client: SessionId) -> None:
-        """Drop the results whose tasks a client has not sent again, and now never will."""
+        """Drop the results whose tasks a client has not sent again, and now never will.
+
+        After a controller restart, such results are kept in case their task is submitted again.
+        Keeping them longer would delay the acknowledgements to their engines, and the record of
+        an engine's loss.
+        """
         for task_id in self._strays.pop(client, ()):
             self._recording.pending_acks.not_expected(task_id)
         self._losses.client_has_returned(client)
@@ -285,7 +324,11 @@ class Rejoining:
         return task_id in board.tasks or board.has_ended(task_id)
 
     def submitted(self, client: SessionId, message: SubmitMessage, now_s: float) -> None:
-        """Handle the results that had arrived before these tasks were submitted again."""
+        """Deliver the kept results of the tasks that a client has just submitted again.
+
+        After a controller restart, an engine may report a result before the client has repeated
+        the submission (`message`). Using that result keeps the task from running a second time.
+        """
         strays = self._strays.get(client)
         if not strays:
             return
@@ -295,7 +338,12 @@ class Rejoining:
             self._match(client, task_id, now_s)
 
     def _match(self, client: SessionId, task_id: TaskId, now_s: float) -> None:
-        """Handle the results that had arrived before their task, which is now known."""
+        """Pass the kept results of a task to the scheduler, now that it knows the task.
+
+        After a controller restart, an engine may report a result before the task is submitted
+        again or restored. A failure is delayed further if its retry could duplicate a run on an
+        engine that has not reported yet.
+        """
         for stray in self._strays.get(client, {}).pop(task_id, ()):
             if not self._keeps_back(stray):
                 self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
@@ -303,7 +351,12 @@ class Rejoining:
     # -- clients ---------------------------------------------------------------------------
 
     def await_task(self, task: RestoredTask) -> None:
-        """Wait for a client to resend a task whose arguments or function the history lacks."""
+        """Wait for a client to resend a task whose arguments or function the history lacks.
+
+        After a controller restart, the history lists the task as unfinished, but only its
+        client has the missing parts. The task is recorded as lost if the client does not send
+        it.
+        """
         self._missing.setdefault(task.client, {})[task.task_id] = _Missing(task, None)
         if task.engine_id is not None:
             self._awaited_for.add((task.client, task.engine_id))
@@ -322,9 +375,11 @@ class Rejoining:
         return True
 
     def _restore_missing(self, client: SessionId, now_s: float) -> None:
-        """Restore missing tasks whose client does not send them again, as far as possible.
+        """Queue those of a client's tasks from before a restart that need not be sent again.
 
-        Those that an engine has started need no arguments.
+        This is for when the client will send no more. A task that an engine has started is
+        restored without its arguments, only to receive its result. A complete task that was
+        waiting behind a missing one is restored as it is. The others stay missing.
         """
         missing = self._missing.get(client, {})
         for task_id, (task, definition) in list(missing.items()):
@@ -338,9 +393,11 @@ class Rejoining:
             self._match(client, task_id, now_s)
 
     def _give_up_missing(self, client: SessionId, now_s: float) -> None:
-        """Record which tasks are lost, because their client has not sent them again.
+        """Record as lost the tasks that a client has failed to resend after a restart.
 
-        Those that an engine may have started have to wait until it has returned.
+        The history lacks their arguments or their function, so they cannot run. Those that can
+        do without are restored first. While an engine that may have started one can still
+        return, none is given up.
         """
         self._restore_missing(client, now_s)
         if self.is_open and self._scheduler.recovery.is_holding:
@@ -352,7 +409,12 @@ class Rejoining:
                 self._recording.ended(ended, (), None, None)
 
     def resume(self, session: Session, message: ResumeTasks, now_s: float) -> None:
-        """Handle the list of results that a returning client is waiting for."""
+        """Begin to take back a client that has reconnected after a controller restart.
+
+        `message` lists the tasks whose results the client still waits for. They are looked up
+        in the history once the client has repeated its unacknowledged messages, so that no task
+        runs twice. An impossibly long list is ignored.
+        """
         if not session.is_returning or session.id in self._resumes:
             return
         if sum(max(last - first, 0) for first, last in message.awaited) > AWAITED_COUNT_MAX:
@@ -365,9 +427,11 @@ class Rejoining:
         self._resumes[session.id] = _Resume(session, message)
 
     def received(self, link: Link, number: int, now_s: float) -> None:
-        """Note that the envelope `number` of a reconnecting peer has arrived, unhandled.
+        """Start to look up a returning client's tasks if its last repeated message is here.
 
-        If it is the last one that a client repeats, the lookup of that client's tasks begins.
+        After a controller restart, a client sends its unacknowledged envelopes again. `number`
+        is the sequence number of one that has arrived on `link`, but is not handled yet. The
+        history must first say which of the tasks have ended, so that none runs twice.
         """
         resume = self._resumes.get(link.session.id)
         if resume is None or resume.has_begun or link is not link.session.bulk:
@@ -388,7 +452,11 @@ class Rejoining:
         self._catch_up(resume.session, now_s)
 
     def _is_pending(self, task_id: TaskId) -> bool:
-        """Return whether a task is live, or the history has listed it as unfinished."""
+        """Return whether a task is live, or the history has listed it as unfinished.
+
+        Such a task cannot have ended, so the history need not be asked about it when its client
+        returns after a controller restart.
+        """
         if task_id in self._missing.get(session_of(task_id), ()):
             return not self._scheduler.board.has_ended(task_id)
         return task_id in self._scheduler.tasks
@@ -427,7 +495,12 @@ class Rejoining:
             self._end(resume, now_s)
 
     def _end(self, resume: _Resume, now_s: float) -> None:
-        """End the return of a client; tasks that it awaits and nobody knows end as lost."""
+        """Finish taking back a client that has repeated all its messages after a restart.
+
+        If it waits for a task that neither the history nor an engine knows, that task is
+        reported and recorded as lost, or the client would wait forever. Kept results of tasks
+        that it has not sent again are dropped.
+        """
         session = resume.session
         session.known.forget_again()
         self._restore_missing(session.id, now_s)
@@ -450,7 +523,12 @@ class Rejoining:
         self._until_s = math.inf
 
     def expect(self, now_s: float) -> None:
-        """Start the grace period in which peers from before the restart may reconnect."""
+        """Start the grace period in which peers from before the restart may reconnect.
+
+        Until it ends, the controller keeps results of unknown tasks, because their clients may
+        still submit these again. It starts when the history has been loaded, because no peer is
+        admitted earlier.
+        """
         self._until_s = now_s + self._membership.limits.client_grace_s
 
     def next_deadline_s(self) -> float | None:
@@ -466,7 +544,12 @@ class Rejoining:
         return min(deadlines, default=None)
 
     def check_timers(self, now_s: float) -> None:
-        """Repeat queries that the database did not answer; forget absent clients."""
+        """Do the timed steps of taking back clients and engines after a controller restart.
+
+        This repeats the queries that the database did not answer, handles delayed task failures
+        once all engines have reported, and records lost engines. When the grace period ends, it
+        stops waiting for the clients that have not returned.
+        """
         for session_id, resume in list(self._resumes.items()):
             if self._sessions.by_id.get(session_id) is not resume.session:
                 del self._resumes[session_id]
@@ -488,14 +571,23 @@ class Rejoining:
             self._stop_awaiting(session_id, now_s)
 
     def _has_sent_everything(self, client: SessionId) -> bool:
-        """Return whether a client is known to send no more tasks from before the restart."""
+        """Return whether a client is known to send no more tasks from before the restart.
+
+        That is so if it has left for good, or has finished reconnecting. There is then no point
+        in waiting for it to resubmit a task that an engine has reported.
+        """
         session = self._sessions.by_id.get(client)
         if session is None:
             return self._sessions.has_departed(client)
         return not (session.may_report or session.is_returning or client in self._resumes)
 
     def _stop_awaiting(self, client: SessionId, now_s: float) -> None:
-        """Release everything that waits for a client to send its tasks again."""
+        """Stop waiting for a client to resubmit its tasks from before a controller restart.
+
+        It is gone, too late, or has sent all that it has. Tasks that cannot run without its
+        data are recorded as lost, kept results of unknown tasks are dropped, and the scheduler
+        is told to expect no more.
+        """
         self._give_up_missing(client, now_s)
         self._drop_strays(client)
         self._tasks.handle(ClientReturned(client), client, now_s)

@@ -68,7 +68,11 @@ class Restoring:
         self._wait_until_s: float | None = None
 
     def begin(self, now_s: float) -> None:
-        """Start to read the unfinished tasks from the history; call this before the loop."""
+        """Start to read the unfinished tasks from the history, after a controller restart.
+
+        Call this before the controller's event loop. Clients and engines are not admitted until
+        all is loaded, so that they find their tasks known.
+        """
         self.is_over = False
         self._membership.is_closed = self._membership.holds_newcomers = True
         self._rejoining.begin()
@@ -151,7 +155,12 @@ class Restoring:
         return min(self._ask_again_s, self._give_up_s)
 
     def check_timers(self, now_s: float) -> None:
-        """Ask again, or continue without the history; end the wait for clients."""
+        """Do the timed steps of loading the history after a controller restart.
+
+        A failed query is repeated. If the database has failed for `GIVE_UP_S`, the cluster
+        continues without the history. After loading, this ends the wait for returning peers, so
+        that tasks can run again.
+        """
         if self._wait_until_s is not None:
             self._wait_for_peers(now_s, self._wait_until_s)
         if self.is_over:
