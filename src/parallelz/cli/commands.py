@@ -38,7 +38,12 @@ HOST_CHECK_PERIOD_S = 2.0
 
 
 def start(args: argparse.Namespace) -> int:
-    """Start a cluster; stay in the foreground until it ends, or move to the background."""
+    """Run ``ipclusterz start``: start a controller and engines, and say how to use them.
+
+    The command stays in the foreground until the cluster ends, and Ctrl-C stops the cluster.
+    With ``--daemonize``, it moves to the background once the engines have joined. Return the
+    exit status.
+    """
     streams.outlive_readers()
     common.end_on_signals()
     leave = background.enter(args.argv) if args.daemonize and not args.host else None
@@ -107,7 +112,12 @@ def _print_started(cluster: Cluster, engine_count: int, args: argparse.Namespace
 
 
 def _wait_for_controller(cluster: Cluster) -> int:
-    """Wait until the controller has ended and is not started again."""
+    """Keep ``ipclusterz start`` running until the controller has ended for good.
+
+    A controller that is restarted does not end the wait. Meanwhile, print a message for each
+    set of engines that fails. Return the exit status, which is a failure if the controller has
+    failed.
+    """
     controller = cluster.controller
     assert controller is not None
     for engine_set in cluster.engine_sets.values():
@@ -129,8 +139,9 @@ def _await_end(launched: Launcher) -> None:
 def _poll_host_while(is_running: Callable[[], object]) -> None:
     """Wait until `is_running`, which asks another host about a cluster, returns false.
 
-    If the host cannot be reached, print the error and keep trying. Only a refused login is
-    raised.
+    This keeps ``ipclusterz start --host`` or ``engines --host`` in the foreground while its
+    processes run there. If the host cannot be reached, print the error and keep trying, so that
+    a network outage does not stop them. Only a refused login is raised.
     """
     from parallelz.transport.login.process import LoginRefused
 
@@ -151,7 +162,11 @@ def _print_ended(engines: EngineSet) -> None:
 
 
 def engines(args: argparse.Namespace) -> int:
-    """Add engines to a running cluster."""
+    """Run ``ipclusterz engines``: add engines to a running cluster, and wait until they join.
+
+    With ``--daemonize``, the command then returns and leaves them running. Otherwise it stays
+    in the foreground, and Ctrl-C stops only these engines. Return the exit status.
+    """
     streams.outlive_readers()
     common.end_on_signals()
     logging.basicConfig(format="ipclusterz: %(message)s")
@@ -187,7 +202,12 @@ def engines(args: argparse.Namespace) -> int:
 
 
 def stop(args: argparse.Namespace) -> int:
-    """Stop one cluster, or all clusters of a profile."""
+    """Run ``ipclusterz stop``: stop one cluster, or with ``--all`` all those of a profile.
+
+    This works whichever program has started them. An error in one cluster does not keep the
+    others from being stopped. Return the exit status, which is 11 if no such cluster was
+    running.
+    """
     streams.outlive_readers()
     directory = common.chosen_profile_dir(args)
     cluster_ids = [args.cluster_id]
@@ -226,10 +246,11 @@ def stop(args: argparse.Namespace) -> int:
 
 
 def _reachable_facts(path: Path) -> ClusterFacts:
-    """Read the cluster file `path` of a running cluster that this host can control.
+    """Read the cluster file `path`, which lists the processes of a running cluster.
 
-    The cluster must run here, or have a controller that this host can connect to. Raise
-    NoCluster if it has ended, and ClusterError if it is out of reach.
+    ``ipclusterz stop`` and ``status`` can act only on a cluster that runs here, or has a
+    controller that this host can connect to. Raise NoCluster if it has ended, and ClusterError
+    if it is out of reach.
     """
     facts = cluster_file.read_if_running(path)
     if facts is not None and not facts.is_local and visitors.is_reachable(facts):
@@ -238,7 +259,12 @@ def _reachable_facts(path: Path) -> ClusterFacts:
 
 
 def status(args: argparse.Namespace) -> int:
-    """Show the processes of a cluster and ask its controller for the engines."""
+    """Run ``ipclusterz status``: print whether each process of a cluster is running.
+
+    Also ask the controller which engines answer, and whether tasks are being recorded. The
+    returned exit status is 0 only if nothing is known to be wrong, so scripts can use it as a
+    health check.
+    """
     path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
     try:
         facts = _reachable_facts(path)
@@ -329,7 +355,11 @@ def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
 
 
 def list_clusters(args: argparse.Namespace) -> int:
-    """List clusters with their states."""
+    """Run ``ipclusterz list``: print the clusters of all profiles, or of the chosen one.
+
+    A table, or JSON for scripts, gives each cluster's id, state and number of engines. Return
+    the exit status, which is a failure if a cluster file cannot be read.
+    """
     found: list[ClusterFacts] = []
     errors: list[ClusterError] = []
     for directory in _profile_dirs(args):
@@ -355,7 +385,11 @@ def list_clusters(args: argparse.Namespace) -> int:
 
 
 def clean(args: argparse.Namespace) -> int:
-    """Remove the files of clusters that have ended."""
+    """Run ``ipclusterz clean``: remove the files that ended clusters have left behind.
+
+    A cluster that was killed could not remove them itself. With ``--force``, also remove those
+    of clusters whose state is unknown. Return the exit status.
+    """
     streams.outlive_readers()
     errors: list[ClusterError] = []
     for directory in _profile_dirs(args):
@@ -367,13 +401,21 @@ def clean(args: argparse.Namespace) -> int:
 
 
 def _profile_dirs(args: argparse.Namespace) -> list[Path]:
-    """Return the chosen profile, or all if none is chosen."""
+    """Return the profile directories that ``ipclusterz list`` and ``clean`` search.
+
+    That is the one that ``--profile`` or ``--profile-dir`` names. Without these flags, it is
+    all of the user's profiles.
+    """
     is_chosen = args.profile or args.profile_dir
     return [common.chosen_profile_dir(args)] if is_chosen else settings.profile_dirs()
 
 
 def _print_errors(errors: Iterable[Exception]) -> int:
-    """Print errors after the other output; return the exit status."""
+    """Print errors to stderr; return the exit status, which is 1 if there are any, else 0.
+
+    A command that handles several clusters collects its errors and reports them here at the
+    end. So one broken cluster does not keep it from handling the others.
+    """
     status = common.DONE
     for error in errors:
         common.say(f"ipclusterz: {error}", file=sys.stderr)
@@ -382,7 +424,11 @@ def _print_errors(errors: Iterable[Exception]) -> int:
 
 
 def create(args: argparse.Namespace) -> int:
-    """Create the directories of a profile, and configuration files with explanations."""
+    """Run ``ipclusterz create``: make a profile, the directory for a cluster's files.
+
+    It gets configuration files that explain each option, for the user to edit. Existing files
+    are kept. Return the exit status.
+    """
     streams.outlive_readers()
     chosen = common.chosen_profile_dir(args)
     existed = chosen.exists()
@@ -393,7 +439,11 @@ def create(args: argparse.Namespace) -> int:
 
 
 def logs(args: argparse.Namespace) -> int:
-    """Print the last lines of all logs of a cluster, and perhaps follow them."""
+    """Run ``ipclusterz logs``: print the last lines of each log of a cluster's processes.
+
+    With ``--follow``, keep printing new lines until Ctrl-C, as ``tail -f`` does. Return the
+    exit status, which is a failure if there is no log to print or wait for.
+    """
     profile_dir = common.chosen_profile_dir(args)
     with ExitStack() as stack:
         files: dict[Path, BinaryIO] = {}

@@ -31,18 +31,34 @@ UNREAD = 128 + 13  # the status after SIGPIPE, which Windows lacks
 
 
 class NothingThere(ParallelzError):
-    """The cluster that a command should show is not running."""
+    """Raised when the cluster that a command should show is not running.
+
+    The command then exits with status 11 instead of 1, so that scripts can tell this case from
+    a failure.
+    """
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser whose errors are single lines."""
+    """The argument parser of all commands; it reports a wrong option in a single line.
+
+    argparse would print the whole usage text, which buries the mistake. This parser also
+    suggests the right spelling of a misspelt option or choice.
+    """
 
     def error(self, message: str) -> NoReturn:
-        """Print what is wrong and how to get help, then exit."""
+        """Print one line about a wrong command line, and exit with status 2.
+
+        The line has `message` and points to ``--help``. It replaces the long usage text that
+        argparse would print.
+        """
         self.exit(MISUSED, f"{self.prog}: {message} (see {self.prog} --help)\n")
 
     def refuse(self, unknown: Sequence[str]) -> NoReturn:
-        """Print the likely names of misspelt options, then exit."""
+        """Exit with a usage error that names the `unknown` arguments of a command line.
+
+        The message suggests what the user may have meant by the first of them, such as
+        ``--profile`` for ``--profil``.
+        """
         options = [each for each in self._option_string_actions if each.startswith("--")]
         name = unknown[0].partition("=")[0]
         hint = nearest(name, options) if name.startswith("--") else ""
@@ -57,7 +73,11 @@ class Parser(argparse.ArgumentParser):
 
 
 def new_parser(prog: str, description: str, epilog: str) -> Parser:
-    """Return a parser that does not rewrap help text, with the option ``--version``."""
+    """Return the basic argument parser of the command `prog`, with ``--version``.
+
+    ``--help`` shows `description` before the options and `epilog` after them. Neither is
+    rewrapped, so that their examples keep their layout.
+    """
     parser = Parser(
         prog=prog,
         description=description,
@@ -71,7 +91,10 @@ def new_parser(prog: str, description: str, epilog: str) -> Parser:
 
 
 def add_cluster_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options that select a cluster."""
+    """Add the flags ``--profile``, ``--profile-dir`` and ``--cluster-id`` to a parser.
+
+    A user may run several clusters, and these flags say which one the command is about.
+    """
     group = parser.add_argument_group("which cluster")
     profile = group.add_mutually_exclusive_group()
     profile.add_argument(
@@ -94,7 +117,11 @@ def add_cluster_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_host_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for a cluster on another host."""
+    """Add the flags ``--host``, ``--python`` and ``--setup`` to a command's parser.
+
+    With them, the user controls a cluster on another host through SSH, for example from a
+    laptop. The last two say how to start Python there.
+    """
     group = parser.add_argument_group("on another host", "see docs/laptop.md")
     group.add_argument(
         "--host", metavar="[USER@]HOST", help="log in there with ssh (default: this host)"
@@ -107,7 +134,11 @@ def add_host_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_controller_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options of a controller."""
+    """Add the flags that configure a controller, such as ``--ip`` and ``--store``.
+
+    They come from the controller's option classes, so ``ipclusterz start`` and
+    ``ipcontrollerz`` accept the same ones.
+    """
     group = parser.add_argument_group("the controller")
     for section in controller_options.SECTIONS.values():
         add_flags(group, section)
@@ -120,12 +151,21 @@ def add_controller_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_engine_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options of all engines of a set."""
+    """Add the flags that configure engines, such as ``--labels``, to a command's parser.
+
+    They come from the fields of `EngineOptions`, so ``ipclusterz`` and ``ipenginez`` accept the
+    same ones. They apply to all engines that the command starts.
+    """
     add_flags(parser.add_argument_group("the engines"), EngineOptions)
 
 
 def arguments(args: argparse.Namespace) -> dict[str, Any]:
-    """Return the options that are also arguments of `Cluster`. None means not given."""
+    """Return the parsed flags that configure a cluster, as keyword arguments of `Cluster`.
+
+    For example, ``-n 4`` gives ``n=4``, and ``--database URL`` gives ``store=URL``. None means
+    that a flag was not given. Raise ClusterError if ``--database`` contradicts ``--store`` or
+    is no URL of PostgreSQL.
+    """
     given = {name: each for name, each in vars(args).items() if name in keywords()}
     if getattr(args, "database", None) is not None:
         if args.store not in (None, POSTGRESQL) or not is_postgresql(args.database):
@@ -135,18 +175,31 @@ def arguments(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def chosen_profile_dir(args: argparse.Namespace) -> Path:
-    """Return the profile directory that the options select."""
+    """Return the directory that ``--profile`` or ``--profile-dir`` selects, or the default.
+
+    A command finds a cluster's configuration, connection files and logs there. The directory
+    need not exist.
+    """
     return settings.profile_dir(args.profile, args.profile_dir)
 
 
 def cluster_choice(args: argparse.Namespace) -> dict[str, str]:
-    """Return the given options that select a cluster, as arguments of `Client`."""
+    """Return the flags that the user gave to select a cluster, as arguments of `Client`.
+
+    An example is ``{"profile": "big"}``. Flags that were not given are left out, so that hints
+    such as "Use it from Python with: parallelz.Client(profile='big')" stay short.
+    """
     names = ("host", "profile", "profile_dir", "cluster_id")
     return {name: getattr(args, name) for name in names if getattr(args, name, None)}
 
 
 def site_arguments(args: argparse.Namespace) -> dict[str, Any]:
-    """Return all options that say where a cluster is, as arguments of `Cluster` or `Client`."""
+    """Return the flags that say where a cluster is, as keywords of `Cluster` or `Client`.
+
+    These are ``host``, ``python``, ``setup``, ``profile``, ``profile_dir`` and ``cluster_id``.
+    A command passes them on to reach the cluster that the user means. A flag that the command
+    lacks is None.
+    """
     names = ("host", "python", "setup", "profile", "profile_dir", "cluster_id")
     return {name: getattr(args, name, None) for name in names}
 
@@ -173,7 +226,11 @@ def end_on_signals() -> None:
 
 
 def ignore_signals() -> None:
-    """Ignore further signals while the cluster is stopping, which takes a few seconds."""
+    """Ignore Ctrl-C, SIGTERM and a closed terminal from now on.
+
+    A command calls this before it stops its cluster, which takes a few seconds. A second Ctrl-C
+    would otherwise interrupt that cleanup halfway.
+    """
     for signum in (signal.SIGINT, signal.SIGTERM, HANG_UP):
         signal.signal(signum, signal.SIG_IGN)
 
@@ -186,7 +243,12 @@ def say(text: str = "", *, end: str = "\n", file: TextIO | None = None) -> None:
 def run_command(
     prog: str, run: Callable[[argparse.Namespace], int], args: argparse.Namespace
 ) -> int:
-    """Run a command, print its error if there is one, and return the exit status."""
+    """Call ``run(args)``, and turn its expected errors into a message and an exit status.
+
+    The user thus sees a line such as "ipclusterz: ..." instead of a traceback; `prog` is that
+    name. Ctrl-C, and a closed pipe as with ``| head``, only set the status. Without an error,
+    return the status that `run` returns.
+    """
     atexit.register(gc.freeze)  # the last collection would take a tenth of a short command
     try:
         settings.check_system()

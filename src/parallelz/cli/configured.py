@@ -17,7 +17,11 @@ from parallelz.settings import config_file, writable_profile_dir
 
 
 def add_options(parser: argparse.ArgumentParser, command: Command) -> None:
-    """Add options for configuration to a parser that has those for the profile."""
+    """Add ``--config``, ``--generate-config``, ``--overwrite`` and ``--help-all``.
+
+    With these flags, the user reads, creates and looks up the configuration files of `command`.
+    The parser must also have the flags that select a profile, because the files are kept there.
+    """
     group = parser.add_argument_group("configuration", "see docs/configuration.md")
     group.add_argument(
         "--config",
@@ -53,9 +57,11 @@ def add_help_all(parser: Parser, command: Command) -> None:
 def main(
     parser: common.Parser, run: Callable[[argparse.Namespace], int], argv: Sequence[str] | None
 ) -> int:
-    """Parse a command line, and run the command; return the exit status.
+    """Parse a command line with `parser`, call `run` with it, and return the exit status.
 
-    Options such as ``--Cluster.n=4`` become `settings` of the arguments.
+    All three programs start here. It adds what argparse cannot do: ipyparallel's flags are
+    translated, and options such as ``--Cluster.n=4`` become `settings` of the arguments.
+    ``--generate-config`` writes a configuration file instead of calling `run`.
 
     Raises
     ------
@@ -103,7 +109,12 @@ def _enter_directories(
 
 
 def read(args: argparse.Namespace) -> Configuration:
-    """Return the configuration of a command from files and its command line."""
+    """Return a command's configuration, merged from files and from its command line.
+
+    The files of the profile come first, then the file of ``--config``, and then options such as
+    ``--Cluster.n=4``; later values override earlier ones. With ``--host``, the local profile is
+    not read.
+    """
     command: Command = args.configures
     return read_configuration(
         None if getattr(args, "host", None) else common.chosen_profile_dir(args),

@@ -32,7 +32,9 @@ OPTIMIZATION_LEVELS = (0, 1, 2)
 
 
 class FileCounts(NamedTuple):
-    """The counts for one file.
+    """What the demo's first step finds in one Python file of the standard library.
+
+    The later steps draw samples from the numbers of lines, and build a graph from the imports.
 
     Attributes
     ----------
@@ -58,21 +60,37 @@ class FileCounts(NamedTuple):
 
 
 class Deviation(NamedTuple):
-    """How far the mean length of a sample of files typically is from that of all files."""
+    """The result of one item of the demo's sweep: the error of estimating from a sample.
+
+    Attributes
+    ----------
+    lines
+        How far the mean length of a random sample of files typically is from that of all files.
+    stamp
+        Random bytes, by which the demo tells a cached result from one that was computed again.
+    """
 
     lines: float
     stamp: bytes  # differs in each computation, so an equal one has come from the cache
 
 
 class NodeSize(NamedTuple):
-    """Size of the compiled code of one node, alone and with everything that it imports."""
+    """The result of one task in the demo's graph of imports: two sizes of bytecode.
+
+    `own` counts the bytes of the modules that the task has compiled. `needed` adds all that
+    they import, directly or not. The demo checks these sums to show that each task got the
+    output of those before it.
+    """
 
     own: int
     needed: int
 
 
 def library_root() -> Path:
-    """Return the directory of the standard library of this interpreter."""
+    """Return the directory of the standard library of this interpreter.
+
+    ``ipclusterz demo`` analyses the source files there, so it needs no data of its own.
+    """
     return Path(sysconfig.get_path("stdlib"))
 
 
@@ -92,7 +110,11 @@ def library_files(root: Path) -> list[str]:
 
 
 def count_file(root: str, path: str) -> FileCounts:
-    """Parse one file and count what is in it."""
+    """Parse a Python file, count its lines, definitions and names, and list its imports.
+
+    This is the work that ``ipclusterz demo`` maps over the standard library. `path` is relative
+    to `root`. For a file that cannot be parsed, only the lines are counted.
+    """
     source = (Path(root) / path).read_bytes()
     line_count = len(source.splitlines())
     try:
@@ -125,7 +147,11 @@ def sample_error(lengths: Sequence[int], size: int, trap: Path | None) -> Deviat
 
 
 def module_name(path: str) -> str:
-    """Return the full name of the module in a file, such as ``a.b`` for ``a/b.py``."""
+    """Return the full name of the module in a file, such as ``a.b`` for ``a/b.py``.
+
+    ``a/__init__.py`` gives ``a``. The demo needs these names to match import statements with
+    files, for its graph of imports.
+    """
     parts = PurePosixPath(path).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
@@ -133,12 +159,19 @@ def module_name(path: str) -> str:
 def compile_node(
     root: str, build_dir: str, number: int, paths: Sequence[str], needed: Sequence[int]
 ) -> NodeSize:
-    """Compile the modules of a node, and add up the code size of everything that it imports.
+    """Compile some modules for the demo; return their code size without and with imports.
+
+    This is one task in the demo's graph of dependent tasks. A node of that graph is one module,
+    or several that import each other.
 
     Parameters
     ----------
+    root, paths
+        The library's directory, and the node's source files relative to it.
     build_dir
-        Directory in which each node writes a file for later ones.
+        Directory in which each node writes a file of sizes for later ones.
+    number
+        The number of this node, which names its file.
     needed
         Numbers of the nodes that this one imports.
 
@@ -171,7 +204,11 @@ def _built_file(build_dir: str, number: int) -> Path:
 
 
 def _imports(tree: ast.Module, path: str) -> Iterator[str]:
-    """Return the names that a module imports when it runs, except inside functions."""
+    """Yield the full names that a parsed module imports, except inside functions.
+
+    The demo builds its graph of dependent tasks from them. `path` is the module's file, which
+    resolves relative imports: ``from . import c`` in ``a/b.py`` gives "a.c".
+    """
     name = module_name(path)
     package = name if path.endswith("__init__.py") else name.rpartition(".")[0]
     waiting: list[ast.AST] = [tree]

@@ -226,7 +226,10 @@ exit status: 0 success, 1 failure, 2 wrong option
 
 
 def build_parser() -> common.Parser:
-    """Return the parser of the command line."""
+    """Return the argument parser of ``ipclusterz``, with all subcommands and their help.
+
+    The parsed arguments name the subcommand, such as "start" or "top", in ``command``.
+    """
     parser = common.new_parser("ipclusterz", DESCRIPTION, EPILOG)
     configured.add_help_all(parser, "ipclusterz")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
@@ -276,7 +279,11 @@ def build_parser() -> common.Parser:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run the chosen command."""
+    """Run the subcommand of ``ipclusterz`` that `args` names; return its exit status.
+
+    With ``--host``, most subcommands run on that host through SSH. Those in `ALWAYS_HERE`, such
+    as ``top``, run here and connect to the cluster there.
+    """
     is_elsewhere = any(
         getattr(args, name, None) is not None for name in ("host", "python", "setup")
     )
@@ -290,14 +297,22 @@ def run(args: argparse.Namespace) -> int:
 
 
 def function_of(command: str) -> Callable[[argparse.Namespace], int]:
-    """Import the function of a subcommand, late, so that help and errors appear immediately."""
+    """Import and return the function that implements a subcommand, such as "start".
+
+    Only the chosen subcommand is imported, and only after parsing, so that ``--help`` and usage
+    errors appear immediately.
+    """
     module = MODULES.get(command, "commands")
     name = "list_clusters" if command == "list" else command
     return getattr(importlib.import_module(f"parallelz.cli.{module}"), name)  # type: ignore[no-any-return]
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command; return the exit status."""
+    """Run the program ``ipclusterz``, which starts, inspects and stops clusters.
+
+    `argv` has the arguments, such as ``["start", "-n", "4"]``; by default, those of this
+    process. Return the exit status.
+    """
     return configured.main(build_parser(), run, argv)
 
 

@@ -43,7 +43,11 @@ running
 
 
 def build_parser() -> common.Parser:
-    """Return the parser of the command line."""
+    """Return the argument parser of ``ipcontrollerz``, which runs a controller alone.
+
+    Besides the user's flags, it has hidden ones such as ``--socket-dir``, which a launcher
+    passes when it starts the controller as part of a cluster.
+    """
     parser = common.new_parser("ipcontrollerz", DESCRIPTION, EPILOG)
     common.add_cluster_options(parser)
     common.add_controller_options(parser)
@@ -59,7 +63,11 @@ def build_parser() -> common.Parser:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run a controller until it is told to end."""
+    """Run a controller in this process until it is stopped; return the exit status.
+
+    If a launcher has started ``ipcontrollerz``, it passes ``--socket-dir``, and the cluster's
+    files exist already. If the user has typed the command, they are created first.
+    """
     profile_dir = common.chosen_profile_dir(args)
     streams.outlive_readers()
     return (
@@ -68,7 +76,12 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _run_alone(args: argparse.Namespace, profile_dir: Path) -> int:
-    """Create the files of a cluster, and run its controller."""
+    """Run a controller that the user has started by hand, without a launcher.
+
+    First create the files in `profile_dir` through which engines and clients find it, and
+    remove them at the end. Return the exit status, which is 10 if a cluster with this id is
+    already running.
+    """
     from parallelz.launch import cluster_file
     from parallelz.launch.cluster_file import LaunchedFacts
     from parallelz.launch.config.options import controller_options, with_arguments
@@ -132,7 +145,11 @@ def _serve(args: argparse.Namespace, profile_dir: Path, options: str) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command; return the exit status."""
+    """Run the program ``ipcontrollerz``: a controller in the foreground, without engines.
+
+    Users start it when they want to start the engines separately, with ``ipenginez``. `argv`
+    has the arguments; by default, those of this process. Return the exit status.
+    """
     return configured.main(build_parser(), run, argv)
 
 

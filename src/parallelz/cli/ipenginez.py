@@ -53,7 +53,11 @@ the code that they run at their start failed
 
 
 def build_parser() -> common.Parser:
-    """Return the parser of the command line."""
+    """Return the argument parser of ``ipenginez``, which adds engines to a cluster.
+
+    Its flags say how many engines to run, with which options, and how they reach the
+    controller: by a profile or a connection file, and perhaps through SSH.
+    """
     parser = common.new_parser("ipenginez", DESCRIPTION, EPILOG)
     add_flags(parser, IpenginezOptions, ["n"])
     common.add_cluster_options(parser)
@@ -89,7 +93,12 @@ def build_parser() -> common.Parser:
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run engines until they are told to end."""
+    """Run the engines of ``ipenginez`` until they are stopped; return the exit status.
+
+    They find the controller through the connection file of ``--file``. Without that flag, they
+    use the profile's, and wait for it if it does not exist yet. With ``--ssh``, they connect
+    through a tunnel.
+    """
     streams.outlive_readers()
     from parallelz.engine import process
 
@@ -121,7 +130,11 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _log_file(args: argparse.Namespace) -> Path:
-    """Return where in the profile these engines log; remove the old logs of others."""
+    """Return the path of the log for this run of ``ipenginez``, inside the profile.
+
+    Its name has the host and the process id, so that runs do not overwrite each other's logs.
+    Logs there that have not changed for 30 days are deleted, so that they do not pile up.
+    """
     own = settings.log_file(common.chosen_profile_dir(args), args.cluster_id, "engines-alone")
     directory = own.with_suffix("")
     for log in directory.glob("*.log"):
@@ -132,7 +145,11 @@ def _log_file(args: argparse.Namespace) -> Path:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command; return the exit status."""
+    """Run the program ``ipenginez``: engines in the foreground that join a controller.
+
+    `argv` has the arguments; by default, those of this process. The program may first restart
+    itself to set Python's hash seed, which is read only at startup. Return the exit status.
+    """
     if argv is None and "ipenginez" in sys.argv[0]:
         restart_with_hash_seed()
     return configured.main(build_parser(), run, argv)

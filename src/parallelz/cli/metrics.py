@@ -23,14 +23,21 @@ PATH = "/metrics"
 
 
 class MetricsHandler(BaseHTTPRequestHandler):
-    """Answers ``GET /metrics``."""
+    """Answers the HTTP requests with which Prometheus collects a cluster's metrics.
+
+    ``ipclusterz metrics`` serves them at ``GET /metrics``. Any other path gets the status 404.
+    """
 
     timeout = READ_TIMEOUT_S
     protocol_version = "HTTP/1.1"
     server: _Server
 
     def do_GET(self) -> None:
-        """Send the metrics. If the cluster has ended, the server ends, too."""
+        """Answer a request for ``/metrics`` with the cluster's current metrics.
+
+        Any other path gets the status 404. If the cluster has ended, answer 503 and stop the
+        server, so that ``ipclusterz metrics`` exits.
+        """
         if self.path.partition("?")[0] != PATH:
             self.send_error(HTTPStatus.NOT_FOUND, explain=f"The metrics are at {PATH}")
             return
@@ -47,7 +54,11 @@ class MetricsHandler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, format: str, *args: object) -> None:
-        """Log nothing: there is a request every few seconds."""
+        """Suppress the line that the base class would print for each HTTP request.
+
+        Prometheus asks for the metrics every few seconds, so those lines would flood the
+        terminal.
+        """
 
 
 class _Server(ThreadingHTTPServer):
@@ -60,7 +71,12 @@ class _Server(ThreadingHTTPServer):
         self._lock = threading.Lock()
 
     def scrape(self) -> str:
-        """Return the metrics; raise ClusterError if the cluster was stopped."""
+        """Ask the controller for its state, and return that in Prometheus's text format.
+
+        This is the body of the answer to ``GET /metrics``. If the controller does not answer in
+        time, the text lacks the cluster's figures. Raise ClusterError if the cluster was
+        stopped.
+        """
         with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller outage
             now = self._sampler.sample(ANSWER_TIMEOUT_S)
         if now is None:
@@ -69,7 +85,11 @@ class _Server(ThreadingHTTPServer):
 
 
 def metrics(args: argparse.Namespace) -> int:
-    """Serve until Ctrl-C or until the cluster ends."""
+    """Run ``ipclusterz metrics``: serve a cluster's metrics over HTTP for Prometheus.
+
+    The server listens on ``--ip`` and ``--port`` until Ctrl-C or until the cluster ends. Return
+    the exit status.
+    """
     with watching_client(args) as client:
         try:
             server = _Server((args.ip, args.port), client)

@@ -20,7 +20,11 @@ from parallelz.transport.login.visit import Visit
 
 
 def run(args: argparse.Namespace) -> int:
-    """Run a command for the cluster on `args.host`; return the exit status."""
+    """Run an ``ipclusterz`` command on `args.host` through SSH; return its exit status.
+
+    The user can thus control a cluster on a login node from a laptop. The output is printed
+    here as it arrives, and the file that ``timeline`` writes is copied here.
+    """
     site = Site.of(**common.site_arguments(args))
     parser = argparse.ArgumentParser(add_help=False)
     common.add_host_options(parser)

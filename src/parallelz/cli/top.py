@@ -47,13 +47,16 @@ class ClusterEnded(ClusterError):
 
 
 class Sampler(sampling.Sampler):
-    """Notices the end of a cluster, and shows its samples as text.
+    """Takes snapshots of a cluster's state for ``ipclusterz top``, and renders them.
+
+    It also notices when the cluster has ended, so that the display does not wait for ever for a
+    controller that is gone.
 
     Parameters
     ----------
     path
-        Its cluster file, which shows whether it exists while the controller does not answer.
-        None: it is on another host, and the client learns of its end.
+        The cluster file, which shows whether the cluster still runs while the controller does
+        not answer. None: the cluster is on another host, and the client learns of its end.
     """
 
     def __init__(self, client: Client, path: Path | None) -> None:
@@ -61,7 +64,11 @@ class Sampler(sampling.Sampler):
         self._path = path
 
     def refresh(self) -> None:
-        """Take a new sample; raise ClusterEnded if the cluster has ended."""
+        """Ask the controller for a new snapshot, for the next screen of ``top``.
+
+        If it does not answer in time, `text` shows for how long it has been silent. Raise
+        ClusterEnded if the cluster has ended.
+        """
         try:
             # Drop the warning about an absent controller, because the screen shows that.
             with warnings.catch_warnings(action="ignore"):
@@ -72,7 +79,11 @@ class Sampler(sampling.Sampler):
             raise ClusterEnded("the cluster has ended: its processes are gone")
 
     def text(self, height: int | None = None, width: int | None = None) -> list[str]:
-        """Return the lines to show on a screen of this size; None: no limit."""
+        """Return the latest snapshot of the cluster as the lines of ``ipclusterz top``.
+
+        If the controller is silent, the first line says for how long. `height` and `width` are
+        the size of the screen; None means no limit.
+        """
         lines = []
         if self.silent_s:
             away = span_text(self.silent_s)
@@ -84,7 +95,11 @@ class Sampler(sampling.Sampler):
 
 
 def top(args: argparse.Namespace) -> int:
-    """Show a cluster until the user quits or the cluster ends."""
+    """Run ``ipclusterz top``: show a cluster's engines, queues and failures live.
+
+    The display is refreshed until the user quits or the cluster ends. With ``--once`` or
+    ``--output json``, print one snapshot instead. Return the exit status.
+    """
     with watching_client(args) as client:
         path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
         sampler = Sampler(client, None if args.host else path)
@@ -117,7 +132,11 @@ def _show_once(sampler: Sampler, args: argparse.Namespace) -> None:
 
 
 def _printed(sampler: Sampler) -> str:
-    """Return the whole text, fitted to the width of the terminal if there is one."""
+    """Return the latest snapshot of ``ipclusterz top`` as one string, for `print`.
+
+    This serves ``--once`` and output that cannot be redrawn in place. The text has any number
+    of lines, and fits the width of the terminal if there is one.
+    """
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     return "\n".join(sampler.text(width=width))
 
@@ -130,7 +149,11 @@ def _show_as_texts(sampler: Sampler, period_s: float) -> None:
 
 
 def _has_screen() -> bool:
-    """Return whether there is a terminal whose cursor can be moved."""
+    """Return whether there is a terminal on which curses can move the cursor.
+
+    If so, ``ipclusterz top`` redraws one screen in place. Otherwise, as in a pipe, it prints
+    one snapshot after another.
+    """
     if not (HAS_CURSES and sys.stdin.isatty() and sys.stdout.isatty()):
         return False
     try:

@@ -127,7 +127,11 @@ def _engine_row(each: EngineLoad, now: Moment, rates: Rates) -> list[str]:
 
 
 def _progress_lines(overview: Overview) -> list[str]:
-    """Return a line for each unfinished map, and for functions with other unfinished tasks."""
+    """Return the progress bars of ``ipclusterz top``, such as "f  [###...] 3 of 10 done".
+
+    Each unfinished map gets a line, and so does each function that has unfinished tasks outside
+    those maps. Those with running tasks come first.
+    """
     maps = [each for each in overview.maps if each.finished < each.total]
     in_maps: Counter[str] = Counter()
     for each in maps:
@@ -166,7 +170,11 @@ def _queue_line(queue: Queue) -> str:
 
 
 def _failure_lines(overview: Overview) -> list[str]:
-    """Return a line for each cause among the latest failures, the latest first."""
+    """Return the lines of ``ipclusterz top`` about recently failed tasks, the latest first.
+
+    Failures with the same cause share one line, which ends like "and 12 more". So one repeated
+    error does not push the others off the screen.
+    """
 
     def cause(failed: FailedTask) -> Cause:
         error, _, message = failed.cause.partition(": ")

@@ -21,10 +21,13 @@ CONNECT_TIMEOUT_S = 5.0
 def running_cluster(
     args: argparse.Namespace, *, accepts_history: bool = False
 ) -> cluster_file.ClusterFacts | None:
-    """Return the content of the cluster file of the cluster that the command line selects.
+    """Check that the cluster which the command line selects runs; return its cluster file.
+
+    The file's content lists the cluster's processes. A command that only watches a cluster
+    checks this first, so that it fails at once instead of waiting for a controller.
 
     With `accepts_history`, return None if the cluster has ended but its database of tasks
-    exists.
+    exists, so that the command can show past runs.
 
     Raises
     ------
@@ -39,7 +42,12 @@ def running_cluster(
 
 
 def client_of(args: argparse.Namespace) -> Client:
-    """Return a client of the chosen cluster, without waiting long for it."""
+    """Connect to the cluster that the command line selects, and return the client.
+
+    Commands such as ``status`` use it to query the controller. They should fail quickly, so
+    they wait only 5 s for a local cluster. With ``--host``, connect through SSH, and raise
+    NothingThere if no cluster runs there.
+    """
     if args.host is not None:
         try:
             return Client(**common.site_arguments(args))
@@ -50,9 +58,11 @@ def client_of(args: argparse.Namespace) -> Client:
 
 
 def watching_client(args: argparse.Namespace) -> Client:
-    """Return a client of the chosen cluster, which must be running.
+    """Return a client for a command that keeps watching a cluster, such as ``top``.
 
-    Signals that end a command are obeyed from then on, and nothing is logged to the terminal.
+    Raise NothingThere if the cluster is not running. From then on, SIGTERM and a closed
+    terminal end the command as Ctrl-C does. Nothing is logged to the terminal, where it would
+    disturb the display.
     """
     if args.host is None:
         running_cluster(args)
@@ -62,7 +72,11 @@ def watching_client(args: argparse.Namespace) -> Client:
 
 
 def dashboard(args: argparse.Namespace) -> int:
-    """Serve the dashboard; print its address, and open a browser if there is one."""
+    """Run ``ipclusterz dashboard``: serve web pages about a cluster's engines and tasks.
+
+    Print their address, open a browser if there is one, and serve until Ctrl-C. If no cluster
+    is running, the pages show its past runs. Return the exit status.
+    """
     if args.host is None:
         return _serve_dashboard(args, None)
     with client_of(args) as client:  # its port leads to the controller

@@ -226,7 +226,11 @@ class Client:
 
     @ipyparallel_keywords
     def close(self) -> None:
-        """Deliver submitted tasks and close. Tasks continue. Closing again does nothing."""
+        """Disconnect from the cluster, after delivering the tasks that you have submitted.
+
+        These tasks continue to run, but you cannot submit more through this client. Leaving a
+        ``with`` block does the same. Closing again does nothing.
+        """
         self.connection.close()
 
     def __enter__(self) -> Self:
@@ -250,7 +254,11 @@ class Client:
 
     @property
     def max_outstanding(self) -> int:
-        """The limit of unfinished tasks. Beyond it, calls do what `when_full` says."""
+        """How many tasks of this client may be unfinished at a time.
+
+        This keeps a fast loop from filling the memory with waiting tasks. At the limit, further
+        calls wait or raise `QueueFull`, as `when_full` says. One map or graph may exceed it.
+        """
         return self.connection.max_outstanding
 
     @max_outstanding.setter
@@ -259,7 +267,11 @@ class Client:
 
     @property
     def when_full(self) -> WhenFull:
-        """What calls do at that limit: ``"block"``, or ``"raise"`` a `QueueFull` error."""
+        """What a call does if `max_outstanding` tasks of this client are unfinished.
+
+        With ``"block"``, the default, it waits until there is room. With ``"raise"``, it raises
+        `QueueFull`, so that your program can do something else.
+        """
         return self.connection.when_full
 
     @when_full.setter
@@ -356,7 +368,10 @@ class Client:
         is_coalescing: object = None,
         **flags: object,
     ) -> BroadcastView:
-        """Return a new `BroadcastView`.
+        """Return a new view that runs each call on all its engines, and returns lists.
+
+        Unlike a plain `DirectView`, a `BroadcastView` returns a list even for a single engine.
+        It is not faster; it lets programs for ipyparallel run unchanged.
 
         Parameters
         ----------
@@ -452,18 +467,28 @@ class Client:
         return self.view(targets, balanced=False)
 
     def __getitem__(self, key: SupportsIndex | slice | Sequence[SupportsIndex]) -> DirectView:
-        """Return a view of engines by their position in `ids`."""
+        """Return a `DirectView`, which runs each call on all the engines that `key` selects.
+
+        For example, ``rc[:]`` has all engines, ``rc[::2]`` every second one of `ids`, and
+        ``rc[0]`` only the engine with the id 0. A negative number counts from the end of `ids`.
+        """
         return self._direct(engines.checked_positions(key))
 
     def __iter__(self) -> Iterator[DirectView]:
-        """Yield a view of each engine."""
+        """Yield a `DirectView` of each single engine, in the order of `ids`.
+
+        So ``for engine in rc:`` lets you give each engine its own call or data.
+        """
         return (self[engine_id] for engine_id in self.ids)
 
     # -- engines ---------------------------------------------------------------------------
 
     @property
     def ids(self) -> list[int]:
-        """The sorted ids of the present engines."""
+        """The sorted ids of the engines that are in the cluster now, such as ``[0, 1]``.
+
+        Use them as `targets` to choose engines. The list changes as engines join and leave.
+        """
         return engines.present_ids(self.connection)
 
     def __len__(self) -> int:
@@ -777,7 +802,12 @@ class Client:
         balanced: bool | None = None,
         **options: ResultValue,
     ) -> ResultValue:
-        """Combine all items with `f`; see `View.reduce`."""
+        """Combine all items into one value on the engines, as `functools.reduce` does.
+
+        For example, ``rc.reduce(operator.add, range(101))`` returns 5050. `f` must be
+        associative, because engines combine parts in parallel. `targets` and `balanced` choose
+        the engines as in `view`; for the rest, see `View.reduce`.
+        """
         return self.view(targets, balanced).reduce(f, sequence, *initial, **options)
 
     def remote(
@@ -940,21 +970,37 @@ class Client:
 
     @property
     def outstanding(self) -> set[TaskId]:
-        """The ids of unfinished tasks of this client."""
+        """The ids of the tasks that this client has submitted and that have not ended.
+
+        They may be waiting or running. For example, ``len(rc.outstanding)`` shows how much work
+        is left.
+        """
         return self.connection.ledger.outstanding()
 
     @property
     def results(self) -> MutableMapping[str, object]:
-        """Results of finished tasks by id, while you keep their AsyncResult."""
+        """A mapping from the ids of this client's finished tasks to their results.
+
+        An entry exists only while you keep the task's AsyncResult, so the mapping holds no
+        memory by itself. For other tasks, `get_result` reads the history.
+        """
         return ResultRegistry(self.connection.ledger, is_metadata=False)
 
     @property
     def metadata(self) -> MutableMapping[str, object]:
-        """Metadata of tasks by id, while you keep their AsyncResult."""
+        """A mapping from the ids of this client's tasks to their metadata.
+
+        Use it to look up, for example, on which engine and when a task ran. An entry exists
+        only while you keep the task's AsyncResult.
+        """
         return ResultRegistry(self.connection.ledger, is_metadata=True)
 
     def spin(self) -> None:
-        """Handle messages that have arrived. This also happens automatically."""
+        """Handle the messages, such as results, that have arrived, without waiting for more.
+
+        The client does that automatically, so you need not call this. Programs that poll with
+        it keep working.
+        """
         self.connection.spin()
 
     def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
@@ -989,7 +1035,11 @@ class Client:
         return tasks.wait(self.connection, jobs, timeout)
 
     def barrier(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
-        """The same as `wait`, for older programs."""
+        """Wait until tasks have ended, and return whether all have ended within `timeout`.
+
+        This is another name for `wait`, for older programs. By default, it waits for all
+        unfinished tasks of this client.
+        """
         return self.wait(jobs, timeout)
 
     def wait_interactive(
@@ -1216,6 +1266,9 @@ class Client:
     def dump(self, path: str | os.PathLike[str] | None = None) -> dict[str, object]:
         """Return everything that the controller knows about tasks, engines, queues and peers.
 
+        Use this snapshot to investigate a cluster that seems stuck, or attach it to a bug
+        report.
+
         Parameters
         ----------
         path
@@ -1369,7 +1422,10 @@ class Client:
         return self._ray.start(targets, init_args)
 
     def stop_ray(self) -> None:
-        """End the Ray of `become_ray`, and wait until it has ended."""
+        """Shut down the Ray cluster that `become_ray` has started, and wait for its end.
+
+        This frees what Ray's processes use on the engines' hosts. The engines keep running.
+        """
         self._ray.stop()
 
     # -- the past, of all clients ----------------------------------------------------------
@@ -1587,7 +1643,12 @@ class Client:
         history.purge(self.connection, jobs, targets)
 
     def purge_hub_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from the history; all else is as in `purge_results`."""
+        """Delete finished tasks from the history, the cluster's database of past tasks.
+
+        `get_result` and `db_query` then cannot read them from there, but the results that this
+        client holds stay. `jobs` and `targets` choose the tasks as in `purge_results`, which
+        deletes both.
+        """
         from parallelz.client import history
 
         history.purge_recorded(self.connection, jobs, targets)
@@ -1635,7 +1696,10 @@ class Client:
 
 
 def open_clients() -> list[Client]:
-    """Return the open clients of this process, the newest last."""
+    """Return the open clients of this process, the newest last.
+
+    The IPython magics and the joblib backend choose from them when the user names no client.
+    """
     clients = [client for _, client in sorted(_clients.items())]
     return [client for client in clients if not client.connection.is_closed]
 

@@ -44,7 +44,12 @@ class Address(NamedTuple):
 
 
 class CallResult(AsyncResult):
-    """The result of a call of an actor."""
+    """The `AsyncResult` that a call of an actor's method returns.
+
+    If the call fails, it raises the real cause, such as the loss of the actor or the error of
+    its factory. Using it as a condition or returning it from a task raises TypeError, because
+    the user has then forgotten ``.get()``.
+    """
 
     __slots__ = ("_caller",)
 
@@ -68,7 +73,11 @@ class CallResult(AsyncResult):
 
     @property
     def _has_unseen_error(self) -> bool:
-        """Whether the call has failed, and nobody has looked at its result."""
+        """Whether the call has failed, and nobody has looked at its result.
+
+        Such an error is raised when the calling task ends or, for the call that creates the
+        actor, when the actor is closed. It would otherwise go unnoticed.
+        """
         failures = self._submissions()[0].failures
         return failures is not None and failures.count > 0 and not failures.is_seen
 
@@ -81,18 +90,23 @@ class CallResult(AsyncResult):
 
 
 class Caller:
-    """Submits the calls of one actor through one connection.
+    """Turns the calls of one actor into tasks for its engine, through one connection.
+
+    It does the work behind an `Actor` or a `Stream`: it creates the object, calls it, closes
+    it, and explains why a call has failed.
 
     Attributes
     ----------
     creation
-        The call of the factory. None: another client has made it.
+        The result of the call that creates the actor. None: another client has made it.
     closing
-        The call that closes the actor. None: this client has not made it.
+        The result of the call that closes the actor. None: this client has not made it.
     random_key
-        Its name, its seed and the index of its stream. None: it has no seed or no handle.
+        What determines the actor's random numbers: its name, its seed and the index of its
+        random stream. None: it has no seed or no handle.
     twins
-        Earlier actors with that key, until its first call.
+        Earlier actors with the same key, which would draw the same numbers. They are kept for a
+        warning until the first call.
     """
 
     def __init__(
@@ -163,7 +177,11 @@ class Caller:
             )
 
     def check_open(self) -> None:
-        """Raise RuntimeError if this client has closed the actor."""
+        """Raise RuntimeError if this client has closed the actor, or has begun to.
+
+        A later call thus fails at once and says why, instead of going to an engine that has
+        dropped the object.
+        """
         if self.closing is not None:
             cause = self.connection.end or "close() was called, or its cluster was stopped"
             raise RuntimeError(f"the actor {self.address.name} is closed: {cause}")

@@ -61,9 +61,11 @@ def new_actor(
 def new_stream(
     view: CreatingView, flags: Mapping[str, Any], factory: Function, arguments: Arguments
 ) -> Stream:
-    """Return a new stream, which is an iterator that `factory` creates on an engine.
+    """Start a generator on one of a view's engines; return an iterator over its values.
 
-    `flags` are the options that were set on the view.
+    This implements `View.stream`. The engine makes the generator by calling `factory` with
+    `arguments`, and stays a few values ahead of the reader. `flags` has the options that the
+    user has set on the view.
     """
     return Stream(_create(view, flags, factory, arguments, is_stream=True))
 
@@ -127,9 +129,10 @@ def _check_flags(flags: Mapping[str, Any], what: str) -> None:
 
 
 def _candidates(view: CreatingView, options: TaskOptions, what: str) -> list[EngineId]:
-    """Return the engines of a view that have the labels and resources in `options`.
+    """Return the engines of a view on which a new actor or stream may be created.
 
-    Raise an error if there are none. `what` names the actor or stream in its message.
+    They must be present, and offer the labels and resources that `options` asks for, such as a
+    GPU. Raise an error if there are none. `what` names the actor or stream in its message.
     """
     connection = view._connection
     connection.check_open()

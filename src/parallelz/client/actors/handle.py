@@ -54,13 +54,21 @@ class Actor:
         return self._address.engine_id
 
     def apply_async(self, f: Function, /, *args: object, **kwargs: object) -> AsyncResult:
-        """Call ``f(object, *args, **kwargs)`` on the engine, without waiting."""
+        """Call ``f(object, *args, **kwargs)`` on the engine, and return an `AsyncResult`.
+
+        ``object`` is the object that the actor keeps there. Use this for what it has no method
+        for: ``actor.apply_async(getattr, "count")`` reads an attribute.
+        """
         if not callable(f):
             raise TypeError(f"f must be callable, not {type(f)}")
         return _call(self, f, args, kwargs)
 
     def apply_sync(self, f: Function, /, *args: object, **kwargs: object) -> ResultValue:
-        """Call ``f(object, *args, **kwargs)`` on the engine, and return the result."""
+        """Call ``f(object, *args, **kwargs)`` on the engine, wait, and return the result.
+
+        ``object`` is the object that the actor keeps there. Use this for what it has no method
+        for: ``actor.apply_sync(getattr, "count")`` reads an attribute.
+        """
         return self.apply_async(f, *args, **kwargs).get_or_cancel()
 
     def close(self) -> None:

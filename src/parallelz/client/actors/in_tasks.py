@@ -25,7 +25,12 @@ _calls: dict[str, deque[CallResult]] = {}  # by task; several, if one has lent i
 
 
 def connection_for(address: Address) -> Connection:
-    """Return the connection through which this process calls an actor."""
+    """Return the connection through which an unpickled handle can call its actor.
+
+    In the program that created the actor, that is its client's connection. In a task, the
+    engine opens its own connection to the controller, and keeps it for later tasks. Anywhere
+    else, raise RuntimeError.
+    """
     client = session_of(address.actor_id)
     if (own := by_client.get(client)) is not None:
         return own.connection
@@ -60,7 +65,11 @@ def await_at_end(result: CallResult) -> None:
 
 
 def _await_calls() -> None:
-    """Wait for the actor calls of the task that is ending; raise the first unread error."""
+    """Wait for the actor calls that the ending task has made; raise the first unread error.
+
+    An engine runs this after each task. So a task counts as finished only when its calls are,
+    and it fails if one has failed unnoticed. A cancelled task does not wait.
+    """
     calls = _calls.pop(lenders[0].running_id, ()) if _calls else ()
     if not calls or isinstance(sys.exception(), KeyboardInterrupt):  # a cancelled task must end
         return

@@ -20,12 +20,15 @@ by_client: WeakValueDictionary[SessionId, OwnActors] = WeakValueDictionary()
 
 
 class OwnActors:
-    """The actors that one client has created. Its connection keeps this object alive.
+    """Tracks the actors that one client has created, so that they are closed with it.
+
+    Their ``close`` methods thus run before the client closes, its cluster stops or Python
+    exits. The client's connection keeps this object alive.
 
     Attributes
     ----------
     callers
-        Those that are open or being closed, by id.
+        The `Caller` of each actor that is open or being closed, by the actor's id.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -39,14 +42,23 @@ class OwnActors:
         atexit.register(_close_all)
 
     def add(self, caller: Caller) -> None:
-        """Add a new actor, and forget those that are closed."""
+        """Register a new actor, so that it is closed when its client closes.
+
+        Also forget the actors that are closed already, so that the record does not grow for
+        ever.
+        """
         for actor_id, each in list(self.callers.items()):
             if each.closing is not None and each.closing.ready():
                 self.callers.pop(actor_id, None)
         self.callers[caller.address.actor_id] = caller
 
     def close(self) -> None:
-        """Close all actors and wait for that; warn of each that fails."""
+        """Close all actors that this client has created, and wait until they are closed.
+
+        This runs before the client closes, its cluster stops or Python exits, so that the
+        actors can finish their calls and clean up. If one fails to close, warn instead of
+        raising, so that the others are still closed.
+        """
         callers, self.callers = list(self.callers.values()), {}
         with contextlib.suppress(ClientClosed, ClusterError):  # then the engines close them
             for caller in callers:
@@ -80,14 +92,22 @@ def own_actors(connection: Connection) -> OwnActors:
 
 
 def begin_closing(caller: Caller) -> None:
-    """Start to close an actor after its pending calls; after Ctrl-C, cancel those first."""
+    """Submit the call that closes an actor after its pending calls, without waiting.
+
+    If a KeyboardInterrupt is being handled, as when Ctrl-C leaves a ``with`` block, cancel
+    those calls first. The user would otherwise have to wait for them.
+    """
     if isinstance(sys.exception(), KeyboardInterrupt):
         caller.interrupt()
     caller.begin_closing()
 
 
 def close(caller: Caller) -> None:
-    """Close an actor and wait for that, unless its client has done so."""
+    """Close an actor or stream at the user's request, and wait until it is closed.
+
+    Raise an error of its factory or its ``close`` that the user has not seen yet. Do nothing if
+    the client is closed, because that has closed its actors.
+    """
     if not caller.connection.is_closed:
         begin_closing(caller)
         caller.finish_closing()

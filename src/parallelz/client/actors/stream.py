@@ -64,7 +64,11 @@ class Stream:
         return values[0]
 
     def close(self) -> None:
-        """Drop the unread values, wait for the one being computed, and close the generator."""
+        """Stop reading early: close the generator on its engine, and drop unread values.
+
+        This waits for the value that is being computed. The generator's ``finally`` blocks then
+        run, and further iteration yields nothing. Leaving a ``with`` block does the same.
+        """
         self._is_over = True
         _discard(self._ahead)
         lifetime.close(self._caller)

@@ -252,9 +252,11 @@ class CachedCalls:
         return self._fixed
 
     def _take_sequences(self, sequences: Sequence[Iterable[object]]) -> None:
-        """Note the inputs of a map, so that values that items share are hashed and sent once.
+        """Find the values that several items of a map share, such as one large array.
 
-        The inputs must not change afterwards.
+        The cache then hashes each of them once, and not for every item. `sequences` are the
+        map's inputs. They are also kept for sending, and must not change afterwards. Inputs
+        that are not in memory, such as generators, are left alone.
         """
         if are_in_memory(sequences):
             self._sequences = sequences
@@ -291,7 +293,11 @@ class CachedCalls:
     def map(
         self, function: MapFunction, sequences: Sequence[Iterable[object]], **options: bool
     ) -> CachedMapResult:
-        """Look up all items, and submit the missing ones; `options` are for the result."""
+        """Run a map with ``cache=``: submit only the items whose results are not stored.
+
+        Return one result for all items, cached and new, in their order, and print how many were
+        found. `options` go to the constructor of that result.
+        """
         self._of_map, streams = function, self._streams
         rows: Iterable[tuple[object, ...]] = zip(*sequences, strict=False)
         if not all(type(each) in (list, tuple, range) for each in sequences):
@@ -318,7 +324,12 @@ class CachedCalls:
         ordered: bool,
         return_exceptions: bool,
     ) -> LazyMapIterator:
-        """Return a lazy map that looks each item up in the cache, and submits it if missing."""
+        """Return the iterator of an ``imap`` with ``cache=``, which reads its input lazily.
+
+        Each item is looked up when it is read, and becomes a task only if the cache lacks its
+        result. `limit` bounds how far the iterator reads ahead. With `ordered`, results come in
+        the order of the input. With `return_exceptions`, errors are yielded instead of raised.
+        """
         self._of_map = function
         self._read_function()
         if self._mode.copies is False:
@@ -448,11 +459,14 @@ class CachedCalls:
     def _with_shared_data(
         self, entries: Entries, keys: list[tuple[bytes, Context]], found: list[Stored | str]
     ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
-        """For a map with ``copy=False``, also look under the keys that only such maps use.
+        """For a map with ``copy=False``, also look up results under its separate keys.
 
-        Its tasks might change the data that they share, so other maps must not reuse their
-        results. Return those keys and the merged findings. For any other map, return `keys` and
-        `found` unchanged.
+        The tasks of such a map share their data and might change it. So their results are
+        cached under keys of their own, where other maps do not find them.
+
+        `keys` and `found` are the ordinary keys and their lookups in `entries`. Return the
+        separate keys and both lookups merged. For any other map, return `keys` and `found`
+        unchanged.
         """
         if self._mode.copies is not False:
             return keys, found
@@ -494,9 +508,11 @@ class CachedCalls:
         self._entries.add(entries)
 
     def _warn(self, cause: str) -> None:
-        """Warn that results are not being cached because of `cause`.
+        """Warn the user that results are not being cached because of `cause`.
 
-        The warning comes only once for each version of the function and the data that it reads.
+        An example of a cause is "data.csv changed while they ran". The tasks continue, but the
+        next run must compute their results again. The warning comes only once for each version
+        of the function and the data that it reads.
         """
         if (self._keys.digest, "not stored") not in self._use.said:
             self._use.said.add((self._keys.digest, "not stored"))
@@ -521,7 +537,18 @@ def _digests_of_changes(of_map: MapFunction, surplus: Mapping[str, bytes]) -> Ch
 
 
 class _Miss(NamedTuple):
-    """A call whose result is not in the cache."""
+    """A call whose result is not in the cache, so that it must be submitted as a task.
+
+    Attributes
+    ----------
+    item
+        Its position in the map.
+    key, context
+        The key under which its result will be stored, and the strings and paths in its
+        arguments, which may name files.
+    change
+        What has outdated its earlier result, such as "data.csv has changed"; "" if it had none.
+    """
 
     item: int
     call: Call
@@ -531,7 +558,12 @@ class _Miss(NamedTuple):
 
 
 class _MissReasons:
-    """Explains why results were not in the cache. It keeps none of the user's data alive."""
+    """Tells the user why the calls of a function had to run in spite of the cache.
+
+    A reason may be a changed file, a change to the function, or new arguments. `Client.why` may
+    ask long after the call, so this object keeps only digests and texts, and none of the user's
+    data alive.
+    """
 
     def __init__(self, cache: Cache, name: str, keys: CallKeys, *, is_known: bool) -> None:
         self._cache, self._name, self.is_known = cache, name, is_known
@@ -542,7 +574,9 @@ class _MissReasons:
     def changes(self) -> str:
         """A text that says how the function differs from its most similar cached version.
 
-        It is "" if the cache has results for the function as it is now.
+        It tells the user why nothing was found in the cache, as in "the seed has changed". It
+        is "" if the cache has results for the function as it is now, or no version to compare
+        with.
         """
         if self.is_known:
             return ""

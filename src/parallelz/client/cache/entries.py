@@ -57,10 +57,11 @@ class Entries:
     Attributes
     ----------
     stamps
-        What the function's strings name, as it was before any task ran.
+        A fingerprint of each file or variable that a string in the function names, taken before
+        any task ran. It reveals a change while the tasks run.
     compared_for_program
         The names of the files and folders that were compared for the first hit whose task has
-        started a program. None: there was no such hit.
+        started an external program, for a warning. None: there was no such hit.
     """
 
     def __init__(
@@ -189,10 +190,12 @@ class Entries:
             ]
 
     def _shared_change(self, cwd: str, key: bytes, here: Files) -> str:
-        """Return a text if a file that the function's code names has changed, or else "".
+        """Return a text such as "data.csv has changed" for a file that the function names.
 
-        The earlier states of these files are stored once for all calls, under `key`. `cwd` was
-        the working directory then.
+        Such a file, named by a string in the function's code, is an input of every call, so its
+        change outdates all their results. Return "" if none has changed. The earlier states of
+        these files are stored once for all calls, under `key`. `cwd` was the working directory
+        then.
         """
         if (cwd, key) not in self._shared_changes:
             record = self.shelf.find([key])[0] if key else None
@@ -207,10 +210,11 @@ class Entries:
         return self._shared_changes[cwd, key]
 
     def _is_output(self, name: str) -> bool:
-        """Return whether cached tasks have written to this file or folder.
+        """Return whether this function's cached tasks have written to a file or folder.
 
-        Such a name counts as an output. A change in it outdates only the results of tasks that
-        write there.
+        A file that the function names, such as "out.csv", normally outdates all its results
+        when it changes. But tasks change their outputs themselves, so a change in one outdates
+        only the results of the tasks that write there.
         """
         return name in self._outputs or self.shelf.find([_output_key(name)]) != [None]
 
@@ -279,8 +283,10 @@ class Entries:
         return {here.absolute(name): name for name in names}
 
     def _outputs_among(self, written: Iterable[str], here: Files) -> set[str]:
-        """Return the strings in the function that name a `written` file or a folder above it.
+        """Return the function's strings that name a `written` file or a folder above it.
 
+        For example, "out" counts if a task has written out/1.csv. The cache records these as
+        outputs, so that the tasks' own writes do not outdate all results of the function.
         Strings that are already known to name outputs are left out.
         """
         places = {each for name in written for each in here.with_parents(name)}
@@ -316,7 +322,12 @@ class _ReportCheck:
         self.here = here
 
     def questions_on(self, report: Report, stamps: Stamps) -> Iterator[Question]:
-        """Yield the questions about files that `checked` will probably ask, for prefetching."""
+        """Yield the queries about files that checking one task's result will need.
+
+        If the files are on another host, each query takes a round trip to an engine. Knowing
+        them before `checked` runs lets the caller send them all at once. `report` says what the
+        task has used, and `stamps` has the files that its arguments name.
+        """
         for use, state in report.uses.items():
             if not self._is_trusted(use, report):
                 yield "has", use, state
@@ -342,11 +353,14 @@ class _ReportCheck:
         return state
 
     def is_explained(self, tree: str, report: Report, paths: Collection[str]) -> bool:
-        """Return whether it is enough to track the files that a task used in the folder `tree`.
+        """Return whether the cache may track single files instead of the folder `tree`.
 
-        Otherwise a change anywhere in the folder outdates the result. Files that the task has
-        only read are not enough if it was given the folder as a `Path`, which `paths` lists. A
-        `Path` is meant as a place of files, whereas a string may name a folder by chance.
+        If a call names a folder, a change anywhere in it normally outdates the result. That is
+        needless if `report` shows which files the task has used there.
+
+        Files that the task has only read are not enough if it was given the folder as a `Path`,
+        which `paths` lists. A `Path` is meant as a place of files, whereas a string may name a
+        folder by chance.
         """
         names = [*report.written]
         if not (report.is_opaque or tree in paths):
@@ -422,7 +436,9 @@ class _ReportCheck:
     def _is_late(self, use: Use, report: Report) -> bool:
         """Return whether a file that the task wrote is missing here, but may appear later.
 
-        The result is stored anyway, but the cache does not return it until the file exists.
+        A network file system may show a new file only after a delay, so this is no reason to
+        refuse the result. It is stored anyway, but the cache does not return it until the file
+        exists. `use` names the file, and `report` lists what the task has written.
         """
         name, here = use[1], self.here
         is_same_path = report.cwd == here.cwd or here.paths.isabs(name)
@@ -496,9 +512,11 @@ def _questions_on_notes(here: Files, records: Iterable[Stored]) -> Iterator[Ques
 
 
 def _questions_on_uses(here: Files, cwd: str, uses: Uses) -> Iterator[Question]:
-    """Yield the questions about files that show whether a result's inputs are unchanged.
+    """Yield the queries about files that show whether a cached result is still valid.
 
-    `uses` has the states of those inputs, as recorded in the working directory `cwd`.
+    The caller passes them to `Files.prefetch`, so that files on another host take one round
+    trip and not one each. `uses` has the states of the result's inputs, as recorded in the
+    working directory `cwd`.
     """
     for use, state in uses.items():
         if state[0] == BY_FILE:
@@ -510,7 +528,11 @@ def _questions_on_uses(here: Files, cwd: str, uses: Uses) -> Iterator[Question]:
 
 
 class FormerEntries:
-    """Reads the cached results of releases before 0.2.0, which do not list the files used."""
+    """Reads the results that releases before 0.2.0 have cached, so that they stay usable.
+
+    Those releases did not record which files a task used. So a result counts as outdated if a
+    file that its call or function names was modified after the results were stored.
+    """
 
     def __init__(self, shelf: Shelf, keys: CallKeys, entries: Entries) -> None:
         self.keys = keys

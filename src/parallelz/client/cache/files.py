@@ -71,35 +71,65 @@ class Files:
             self._known.update(zip(new, self._answer(new), strict=True))
 
     def stamp(self, use: Use) -> bytes:
-        """Return a quick fingerprint of a file or other input, which any change alters."""
+        """Return a quick fingerprint of a file or other input, which any change alters.
+
+        A file's content is not hashed for it. The cache compares the stamps from before and
+        after a task, to notice an input that changed while the task ran. `use` is the kind of
+        input and its name.
+        """
         return cast("bytes", self.ask("stamp", use))
 
     def state(self, use: Use) -> State:
-        """Return the present stamp and digest of a task's input, such as a file or code."""
+        """Return the present state of a task's input, such as a file or code.
+
+        A state is a quick fingerprint (the stamp) and a digest of the content. The cache stores
+        it with a result, and later checks with `has` that the input is unchanged. `use` is the
+        kind of input and its name.
+        """
         if use[0] == CODE:
             return self.code_states.get(use[1], MISSING), b""
         return cast("State", self.ask("state", use))
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a task's input, such as a file, still has a state recorded earlier."""
+        """Return whether a task's input, such as a file, still has a state recorded earlier.
+
+        A cached result is valid only while that holds for all its inputs. `use` is the kind of
+        input and its name. `state` is a quick fingerprint and a digest of its content.
+        """
         if use[0] == CODE:
             return state == self.state(use)
         return bool(self.ask("has", use, state))
 
     def exists(self, name: str) -> bool:
-        """Return whether a file or folder can be reached."""
+        """Return whether a file or folder exists where the tasks see their files.
+
+        That may be on the engines' host, where `os.path.exists` could not look. The answer is
+        remembered.
+        """
         return bool(self.ask("exists", name))
 
     def inode(self, name: str) -> int:
-        """Return a file's inode number, which is equal on all hosts that share the file."""
+        """Return a file's inode number, which is equal on all hosts that share the file.
+
+        By comparing it with an engine's, the cache learns that both see the very same file or
+        folder, without comparing the contents.
+        """
         return int(self.ask("inode", name))
 
     def absolute(self, name: str) -> str:
-        """Return the absolute path of a name, without "." and ".."."""
+        """Return the absolute path, without "." and "..", of a file that a task names.
+
+        A relative name starts at the tasks' working directory, and the path rules of their host
+        apply. The cache can thus tell that two spellings mean the same file.
+        """
         return str(self.paths.normpath(self.paths.join(self.cwd, name)))
 
     def normal(self, name: str) -> str:
-        """Return a file name in the form that engines report: normalized, with "~" expanded."""
+        """Return a file name in the form that engines report: normalized, with "~" expanded.
+
+        The cache can then match a name from a call's arguments with the files that the task was
+        seen to use. For remote files, "~" is the home directory on the engines' host.
+        """
         if not self.is_remote:
             return normal(name)
         if name[:2] in ("~", "~/", f"~{self.sep}"):
@@ -109,7 +139,11 @@ class Files:
         )
 
     def with_parents(self, name: str) -> list[str]:
-        """Return the absolute path of a name, and those of all folders above it."""
+        """Return the absolute path of a file, and those of all folders above it.
+
+        For example, "/a/b" gives ``["/a/b", "/a", "/"]``. If a task has written a file, the
+        cache uses this to recognize the folders around it as outputs, too.
+        """
         found = [self.absolute(name)]
         while (parent := self.paths.dirname(found[-1])) != found[-1]:
             found.append(parent)

@@ -47,12 +47,15 @@ PATIENCE_S = 1.0
 class EngineSurroundings:
     """Finds out which files and package versions the engines of a view see, for the cache.
 
+    A result depends on the files and packages where its task runs, and these may differ from
+    the client's. So the cache must check those of the engines before it reuses a result.
+
     Attributes
     ----------
     cwd
-        Where their relative names start.
+        The directory in which the tasks' relative file names start.
     are_versions_assumed
-        Whether nothing shows yet that they have the packages of this program.
+        Whether no engine has reported its packages yet, so that this program's stand in.
     """
 
     def __init__(
@@ -70,7 +73,12 @@ class EngineSurroundings:
         self.are_versions_assumed = not versions.listings and versions.expects_others() is None
 
     def files(self, *, waits_for_engine: bool = True) -> Files:
-        """Return a fresh view of the files that the engines see, on this host or on theirs."""
+        """Return a new `Files`, with which the cache checks the files that engines see.
+
+        It reads them directly if this host shares them, and asks an engine otherwise. If no
+        engine is left to ask, it may wait for one only with `waits_for_engine`, and otherwise
+        raises CannotCache.
+        """
         if self._remote is None:
             return Files.local(self.cwd, self._memory)
         answer = partial(self._answers, self.cwd, waits_for_engine=waits_for_engine)
@@ -146,9 +154,11 @@ class EngineSurroundings:
         AsyncResult(self._connection, submission, is_single=True).get_or_cancel()
 
     def _first_reply(self, questions: bytes) -> bytes | None:
-        """Send encoded questions about files to one engine after another, until one replies.
+        """Ask an engine about the files on its host, for the cache; return the reply.
 
-        Return that reply, or None if all engines have left.
+        A task may keep an engine from answering. So after a growing pause, the encoded
+        `questions` also go to the next engine, and the first reply wins. Return None if all
+        engines have left.
         """
         connection, use, began_s = self._connection, self._use, time.monotonic()
         unasked = sorted(self._engine_ids(), key=lambda each: each == use.checking_engine)
