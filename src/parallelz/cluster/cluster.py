@@ -420,7 +420,12 @@ class Cluster:
 
     @property
     def engine_sets(self) -> dict[str, EngineSet]:
-        """The launchers of engines, by the ids of their sets."""
+        """The cluster's sets of engines, as a dict from each set's id to its launcher.
+
+        A set consists of the engines that were started together, as by one `start_engines`
+        call. Its launcher tells you their `state`, their number `n` and their `log`. Pass the
+        id to `stop_engines` to stop only that set.
+        """
         return self._control.engine_sets()
 
     engines = engine_sets  # as in ipyparallel
@@ -464,23 +469,38 @@ class Cluster:
         return html_table("Cluster", which if rows else f"{which}: not running", rows)
 
     def to_dict(self) -> dict[str, object]:
-        """Return the content of the cluster file, or {} if the cluster is not running."""
+        """Return the content of the cluster file, or {} if the cluster is not running.
+
+        That file describes the running cluster, such as its id and the processes of its
+        controller and engines, so that `from_file` can control it from another program.
+        """
         return self._control.to_dict()
 
     @property
     def cluster_file(self) -> Path:
-        """The file with which `from_file` controls this cluster."""
+        """The path of the file in the profile that lists this cluster's running processes.
+
+        Pass it to `from_file` in another program to add engines to the cluster or to stop it.
+        """
         return settings.cluster_file(self.profile_dir, self.cluster_id)
 
     @property
     def client_connection_file(self) -> Path:
-        """The connection info for clients."""
+        """The path of the file with the address and keys that clients need to connect.
+
+        Pass it to `Client` in another program to use this cluster.
+        """
         return settings.connection_file(self.profile_dir, self.cluster_id, "client")
 
     # -- starting --------------------------------------------------------------------------
 
     def start_cluster_sync(self, n: int | None = None) -> Self:
-        """Start the controller and `n` engines, and wait until the controller is ready."""
+        """Start the controller and `n` engines, and wait until the controller is ready.
+
+        The engines may still be starting when this returns. With None for `n`, the cluster's
+        own `n` applies. Return the cluster itself, so you can go on with
+        ``.connect_client_sync()``.
+        """
         self._warn_of_old_profile("engines", "controller")
         with self._stopped_on_failure():
             self._control.start_cluster(n)
@@ -628,7 +648,11 @@ class Cluster:
         waiting.wait_for_changes(self._client, self.engine_timeout)
 
     def stop_controller_sync(self) -> None:
-        """Stop the controller, and remove the files of the cluster."""
+        """Stop the controller, and remove the files of the cluster.
+
+        Clients cannot connect afterwards, and the cluster's id is free for another one. To end
+        a whole cluster, use `stop_cluster_sync`, which stops the engines first.
+        """
         self._control.stop_controller()
 
     def stop_cluster_sync(self) -> None:
@@ -662,19 +686,30 @@ class Cluster:
             self._control.stop_cluster()
 
     def mark_watcher(self, log: Path) -> None:
-        """Register this process as the watcher, which only restarts a dead controller.
+        """Register this process as the watcher, which stays to restart a dead controller.
 
-        The watcher must end with the cluster, because `stop_cluster` waits for it.
+        ``ipclusterz start --daemonize`` does this. The cluster file gets the pid of this
+        process, and the path of its `log`. The watcher must end with the cluster, because
+        `stop_cluster` waits for it.
         """
         self._control.mark_watcher(log)
 
     def restart_engines_sync(self, engine_set_id: str | None = None) -> None:
-        """Replace one set of engines or all sets by new engines, which get new ids."""
+        """Replace one set of engines or all sets by new engines, which get new ids.
+
+        Use this to get fresh Python processes, without the old variables and imports, while the
+        controller keeps running. `engine_set_id` is an id that `start_engines` has returned;
+        None means all sets.
+        """
         self._control.restart_engines(engine_set_id)
         waiting.wait_for_changes(self._client, self.engine_timeout)
 
     def signal_engines_sync(self, signum: int, engine_set_id: str | None = None) -> None:
-        """Send a signal to each engine of one set or of all sets."""
+        """Send the operating system's signal `signum` to each engine of one set or of all sets.
+
+        For example, ``signal.SIGINT`` interrupts the tasks that are running. `engine_set_id` is
+        an id that `start_engines` has returned; None means all sets.
+        """
         self._control.signal_engines(signum, engine_set_id)
 
     # -- single engines ------------------------------------------------------------------------

@@ -21,13 +21,21 @@ def config_of(cluster: Cluster) -> ClusterConfig | None:
 
     Return None for a cluster that was created with ``host=``, because its configuration is on
     that host.
+
+    It combines the arguments of `Cluster` with the configuration files. A pool or map reads it
+    to learn, for example, whether its workers will run on this host.
     """
     control = cluster._control
     return control.config if isinstance(control, LocalControl) else None
 
 
 def runs_this_python_in_jobs(cluster: Cluster) -> bool:
-    """Return whether the engines run in batch jobs with this program's Python and packages."""
+    """Return whether the engines run in batch jobs with this program's Python and packages.
+
+    That is so if the launcher submits jobs, and none of its options `python`, `setup` and
+    `image` is set. A map with a cache can then look for its results in this program first,
+    before it submits any job.
+    """
     config = config_of(cluster)
     if config is None or not engine_launcher(config.cluster.engines).runs_in_jobs:
         return False
@@ -74,6 +82,9 @@ def wait_briefly(cluster: Cluster, client: Client, n: int, timeout_s: float) -> 
     """Wait up to `timeout_s` until the client sees `n` engines; a timeout is not an error.
 
     For a cluster that was created with ``host=``, return at once.
+
+    A pool uses this to give slow hosts a moment to join, and can then go on without those that
+    do not answer.
     """
     if isinstance(cluster._control, LocalControl):
         with suppress(TimeoutError):

@@ -149,7 +149,12 @@ class LocalControl:
     # -- state ---------------------------------------------------------------------------------
 
     def controller(self) -> LaunchedController | None:
-        """Return the launcher of the present controller."""
+        """Return the launcher, the object that watches and stops the controller's process.
+
+        Return None before the start and after the stop. If another process has started the
+        controller and it has ended, read the cluster file again, because it may have been
+        restarted.
+        """
         controller = self._controller
         if controller is not None and controller.is_attached and controller.state == "after":
             self._attach_others()
@@ -166,7 +171,11 @@ class LocalControl:
         return self._controller
 
     def engine_sets(self) -> dict[str, EngineSet]:
-        """Return the launchers of engines, by the ids of their sets."""
+        """Return the launcher of each set of engines that were started together, by set id.
+
+        A launcher is the object that watches, signals and stops those processes or batch jobs.
+        Users see this dict as `Cluster.engine_sets`.
+        """
         return self._engine_sets.by_id()
 
     shown_engine_sets = engine_sets
@@ -203,12 +212,20 @@ class LocalControl:
         return named("n", to_count if self._count_max is None else to_count_or_0, chosen)
 
     def to_dict(self) -> dict[str, object]:
-        """Return the content of the cluster file, or {} if the cluster is not running."""
+        """Return the content of the cluster file, or {} if the cluster is not running.
+
+        That file, in the profile, lists the controller and engines, so that other programs can
+        find and stop them. The dict has only plain values, so it can be sent to another host.
+        """
         facts = self._facts()
         return {} if facts is None else dict(msgspec.to_builtins(facts))
 
     def where(self) -> str:
-        """Return the argument that selects the cluster's profile, as text for messages."""
+        """Return the Python argument that selects this cluster's profile, as text.
+
+        An example is ``profile='default'``. The cluster's repr and error messages include it,
+        so that users can tell which cluster is meant.
+        """
         return settings.profile_argument(self.profile_dir)
 
     # -- clients -------------------------------------------------------------------------------
@@ -236,7 +253,12 @@ class LocalControl:
     # -- starting ------------------------------------------------------------------------------
 
     def start_cluster(self, n: int | None) -> None:
-        """Start the controller and engines. After a failure, the caller must stop the rest."""
+        """Start the controller and `n` engines, and wait until the controller is ready.
+
+        None means the default number. The engines may still be starting afterwards. With
+        `n_max`, this also starts the thread that adds engines on demand. After a failure, the
+        caller must stop the processes that have started.
+        """
         self._note_directory()
         count = self.engine_count(n)
         config, most = self.config, max(count, self._count_max or 0)
@@ -264,7 +286,11 @@ class LocalControl:
             self._arrange_successor()
 
     def start_controller(self) -> None:
-        """Start the controller. After a failure, the caller must stop the rest."""
+        """Start the controller without any engines, and wait until clients can connect.
+
+        `start_engines` can add engines later. The wait lasts at most `engine_timeout`. After a
+        failure, the caller must stop the cluster, because a process or files may be left.
+        """
         self._fit_heartbeat(self.n)
         self._launch_controller().wait_ready(self.engine_timeout)
 
@@ -276,7 +302,13 @@ class LocalControl:
         launcher_options: Mapping[str, Any] | None = None,
         changes: Mapping[str, Any] | None = None,
     ) -> str:
-        """Start a set of engines, with `changes` to the cluster's options; return its id."""
+        """Add `n` engines to the running cluster as one set, without waiting for them to join.
+
+        Return the id of the set, by which it can be stopped or restarted; `engine_set_id`
+        chooses it. `engines` names the launcher, such as "slurm", and `launcher_options` are
+        for that. `changes` overrides options of the engines, such as `labels`. For None, the
+        cluster's own settings apply.
+        """
         options = changed(self.config.engine, changes or {})
         name = engines or self.config.cluster.engines
         if launcher_options is None and name == self.config.cluster.engines:
@@ -314,18 +346,21 @@ class LocalControl:
         *,
         counts_queue: bool = True,
     ) -> None:
-        """Wait until the client sees `n` engines, by default for `engine_timeout`."""
+        """Wait until the client sees `n` engines; raise ClusterError if their launcher fails.
+
+        Raise TimeoutError after `timeout_s`, by default `engine_timeout`. If `counts_queue` is
+        False, time that jobs spend in the queue of a batch system does not count.
+        """
         timeout_s = self.engine_timeout if timeout_s is None else timeout_s
         waiting.wait_for_engines(
             client, n, self._engine_sets, self._controller, timeout_s, counts_queue=counts_queue
         )
 
     def mark_watcher(self, log: Path) -> None:
-        """Register this process as the watcher, which only restarts a dead controller.
+        """Register this process as the watcher, which stays to restart a dead controller.
 
-        The watcher must end with the cluster, because `stop_cluster` waits for it.
-
-        The cluster file gets its pid, and the path of its `log`.
+        The cluster file gets its pid, and the path of its `log`, so that other processes can
+        find it. The watcher must end with the cluster, because `stop_cluster` waits for it.
         """
         with self._changing_facts() as facts:
             me = cluster_file.ProcessId.current()
@@ -334,7 +369,12 @@ class LocalControl:
     # -- stopping and changing -----------------------------------------------------------------
 
     def stop_engines(self, engine_set_id: str | None = None) -> None:
-        """Stop one set of engines or all sets."""
+        """Stop the engines of the set `engine_set_id`, or of all sets if that is None.
+
+        A set consists of engines that were started together, even by another process. The
+        controller keeps running. If some sets cannot be stopped, stop the others, and then
+        raise ClusterError.
+        """
         self._attach_others()
         errors = self._engine_sets.stop(engine_set_id)
         if errors:
@@ -342,7 +382,12 @@ class LocalControl:
             raise ClusterError("\n".join(map(str, errors.values()))) from first
 
     def stop_controller(self) -> None:
-        """Stop the controller, and remove the files of the cluster."""
+        """Stop the controller, and remove the files of the cluster.
+
+        That frees the cluster's id for another one. Automatic scaling ends first, and the
+        cluster is marked as stopping, so that no watcher process restarts the controller. The
+        engines are left to `stop_cluster`.
+        """
         self._stop_scaling()
         self._standby.close()
         watcher = self._announce_stop() if self.socket_dir else None
@@ -359,7 +404,12 @@ class LocalControl:
         atexit.unregister(self._at_exit)
 
     def stop_cluster(self) -> None:
-        """Stop all engines, and then the controller."""
+        """Stop all engines, then the controller, and remove the files of the cluster.
+
+        Automatic scaling ends first, so that nothing replaces the engines. The controller is
+        stopped even if stopping some engines raises an error. This does not wait for unfinished
+        tasks.
+        """
         self._stop_scaling()
         if self.socket_dir:
             self._announce_stop()
@@ -378,7 +428,11 @@ class LocalControl:
         self._engine_sets.launch_again(self._place(), before)
 
     def signal_engines(self, signum: int | str, engine_set_id: str | None = None) -> None:
-        """Send a signal to each engine of one set or of all sets, by its number or name."""
+        """Send an operating system's signal to each engine of one set, or of all sets for None.
+
+        This includes engines that other processes have started. `signum` may be a name such as
+        "SIGINT", because a program on another host may have different numbers for signals.
+        """
         number = signal.Signals[signum] if isinstance(signum, str) else signal.Signals(signum)
         self._attach_others()
         for engines in self._engine_sets.chosen(engine_set_id).values():
@@ -495,7 +549,11 @@ class LocalControl:
             )
 
     def _sample_set(self) -> EngineSet:
-        """Return an unstarted set of one engine with the cluster's options, to check those."""
+        """Return a launcher for one engine with the cluster's options, without starting it.
+
+        It serves as an example of the engines that will be started on demand. With it, a
+        cluster that has no engines yet can check whether its batch jobs could be submitted.
+        """
         config = self.config
         return engine_launcher(config.cluster.engines)(
             self._place(), 1, options=config.engine, launcher_options=config.engine_launcher

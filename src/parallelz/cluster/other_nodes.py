@@ -22,7 +22,13 @@ END_TIMEOUT_S = 120.0  # NFS may show a file for a minute after its removal
 
 
 def stop_through_controller(facts: ClusterFacts) -> None:
-    """Ask the controller to end the cluster, and wait until its id is free."""
+    """Stop a cluster by connecting to its controller and asking that to shut it down.
+
+    This works from another login node, which cannot signal the cluster's processes. `facts` is
+    the content of its cluster file. Wait until the cluster's id is free, or raise ClusterError
+    after `END_TIMEOUT_S`. Then cancel its batch jobs, unless it has a watcher process that does
+    so.
+    """
     with Client(profile_dir=facts.profile_dir, cluster_id=facts.cluster_id) as client:
         client.shutdown(hub=True)
     path = settings.cluster_file(Path(facts.profile_dir), facts.cluster_id)

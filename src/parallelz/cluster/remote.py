@@ -69,7 +69,12 @@ class RemoteControl:
         self._address = ""  # of the watcher; "": it is on another node
 
     def attach(self) -> None:
-        """Take control of a cluster that is already running on the other host."""
+        """Take control of a cluster that is already running on the other host.
+
+        This is for ``Cluster.from_file(host=...)``. It logs in over SSH and finds the process
+        that runs the cluster, so that later calls can add engines or stop it. It raises
+        NoCluster if there is no such cluster.
+        """
         # A running watcher has the configuration of the start, and does not read ours.
         given = read_configuration(None, given=self._arguments["config"] or {})
         self._assigned_timeout_s = given.get("Cluster", {}).get("engine_timeout")
@@ -114,7 +119,11 @@ class RemoteControl:
         return self.shown_controller()
 
     def shown_controller(self) -> LaunchedController | None:
-        """Return the controller's launcher as last reported, without using the network."""
+        """Return the controller's state as the other host last reported it, or None.
+
+        This does not use the network, so printing a `Cluster` never blocks on SSH. The result
+        is a read-only copy of the launcher's attributes, and may be out of date.
+        """
         return cast("LaunchedController | None", self._state.controller)
 
     def engine_sets(self) -> dict[str, EngineSet]:
@@ -126,27 +135,47 @@ class RemoteControl:
         return self.shown_engine_sets()
 
     def shown_engine_sets(self) -> dict[str, EngineSet]:
-        """Return the engines' launchers as last reported, without using the network."""
+        """Return the state of each engine set, by id, as the other host last reported it.
+
+        This does not use the network, so printing a `Cluster` never blocks on SSH. The values
+        are read-only copies of the launchers' attributes, and may be out of date.
+        """
         return cast("dict[str, EngineSet]", dict(self._state.engine_sets))
 
     def may_get_engines(self, present_count: int) -> bool:
-        """Return whether more engines may join. While the host cannot be asked, they may."""
+        """Ask the other host whether more engines may join, besides the `present_count` so far.
+
+        If not, it is pointless to wait for tasks that no present engine can run. While the host
+        cannot be asked, return True, so that a broken login does not end such a wait.
+        """
         try:
             return bool(self._call_if_running("may_get_engines", present_count))
         except ClusterError:
             return True
 
     def engine_count(self, n: int | None) -> int:
-        """Return how many engines to start. The default depends on the other host."""
+        """Ask the cluster's host how many engines to start, if the user has asked for `n`.
+
+        For None, use the cluster's own `n`. Without that, the default depends on that host's
+        cores and configuration, which are not known here. So this logs in there if necessary.
+        """
         self._prepare()
         return int(self._call("engine_count", self.n if n is None else n))
 
     def to_dict(self) -> dict[str, object]:
-        """Return the content of the cluster file, or {} if the cluster is not running."""
+        """Return the content of the cluster file on the other host; {} if not running.
+
+        That file lists the cluster's controller and engines. Like each request, this also
+        refreshes the local copy of the cluster's state, and so notices if it has ended.
+        """
         return dict(self._call_if_running("to_dict") or {})
 
     def where(self) -> str:
-        """Return the arguments that select its host and profile, for messages."""
+        """Return the Python arguments that select this cluster's host and profile, as text.
+
+        An example is ``host='login1', profile='gpu'``. The cluster's repr and messages include
+        it, so that users can paste it into ``Client(...)``.
+        """
         given = (
             (name, getattr(self._site, name)) for name in ("host", "profile", "profile_dir")
         )
@@ -160,21 +189,39 @@ class RemoteControl:
         self.connections = [*still_open, client.connection]
 
     def all_connections(self) -> list[Connection]:
-        """Return the connections of the clients that were created for this cluster."""
+        """Return the connections of the clients that were created for this cluster.
+
+        Before the cluster stops, it uses them to warn of unfinished tasks, and to tell these
+        clients why their controller is about to end.
+        """
         return self.connections
 
     # -- starting ------------------------------------------------------------------------------
 
     def start_cluster(self, n: int | None) -> None:
-        """Start the controller and engines."""
+        """Log in to the other host over SSH, and start the controller and `n` engines there.
+
+        None means the default number. This returns when the controller is ready; the engines
+        may still be starting. If the cluster gets another id because its own is taken, the user
+        is warned.
+        """
         self._start("start_cluster", self.n if n is None else n)
 
     def start_controller(self) -> None:
-        """Start only the controller on the other host, after logging in there if necessary."""
+        """Start only the controller on the other host, after logging in there if necessary.
+
+        This returns when the controller is ready for clients. The cluster has no engines until
+        `start_engines` adds some.
+        """
         self._start("start_controller")
 
     def start_engines(self, *arguments: object) -> str:
-        """Start a set of engines; return its id."""
+        """Have the cluster's host start more engines, and return the id of their set.
+
+        `arguments` are passed over SSH to `LocalControl.start_engines` there: the number of
+        engines, the set's id, the launcher and options. This does not wait until the engines
+        have joined.
+        """
         return str(self._call("start_engines", *arguments))
 
     def wait_for_engines(self, client: Client, n: int) -> None:
@@ -196,11 +243,19 @@ class RemoteControl:
     # -- stopping and changing -----------------------------------------------------------------
 
     def stop_engines(self, engine_set_id: str | None) -> None:
-        """Stop one set of engines or all sets."""
+        """Have the cluster's host stop the engines of one set, or of all sets for None.
+
+        `engine_set_id` is an id that `start_engines` has returned. The request goes over SSH,
+        and the controller keeps running. If the cluster has ended already, this does nothing.
+        """
         self._call_if_running("stop_engines", engine_set_id)
 
     def stop_cluster(self) -> None:
-        """Stop all engines, and then the controller."""
+        """Have the cluster's host stop all engines and then the controller, and log out.
+
+        If the SSH login has landed on another node than the cluster's, ask the controller
+        itself to shut down instead. It is no error if the cluster has ended already.
+        """
         try:
             self._call_if_running("stop_cluster")
         except OnAnotherNode:
@@ -212,7 +267,11 @@ class RemoteControl:
     stop_controller = stop_cluster  # the watcher ends with it, and leaves no jobs behind
 
     def restart_engines(self, engine_set_id: str | None) -> None:
-        """Replace one set of engines or all sets."""
+        """Have the cluster's host replace engines with fresh processes, which get new ids.
+
+        `engine_set_id` is an id that `start_engines` has returned; None means all sets. The
+        request goes over SSH, and the controller keeps running.
+        """
         self._call("restart_engines", engine_set_id)
 
     def signal_engines(self, signum: int, engine_set_id: str | None) -> None:
@@ -220,7 +279,11 @@ class RemoteControl:
         self._call("signal_engines", signal.Signals(signum).name, engine_set_id)
 
     def leave(self) -> None:
-        """Forget the cluster without stopping it; log out unless clients need the login."""
+        """Forget the cluster without stopping it; log out unless clients need the login.
+
+        This runs when the cluster has ended, and when Python exits but the cluster is to keep
+        running on its host. It also removes the exit handler that would stop the cluster.
+        """
         atexit.unregister(self._at_exit)
         visit, self._visit, self._state = self._visit, None, State()
         if visit is not None:

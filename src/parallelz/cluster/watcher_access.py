@@ -113,6 +113,9 @@ def running_facts(order: Order) -> cluster_file.ClusterFacts:
     """Return the content of the cluster file of the cluster that `order` names.
 
     Raise NoCluster if the cluster has ended, and OnAnotherNode if it runs on another node.
+
+    That file lists the cluster's processes and the directory of its sockets. A process that
+    wants to control the cluster needs both, and can only use them on the same node.
     """
     facts = facts_on_any_node(order)
     if not facts.is_local:
@@ -124,6 +127,9 @@ def facts_on_any_node(order: Order) -> cluster_file.ClusterFacts:
     """Return the content of the cluster file of the cluster that `order` names.
 
     The cluster may run on any node that shares the profile. Raise NoCluster if it has ended.
+
+    Logins to one host name may land on different nodes. With these facts, a login can still
+    find the controller of a cluster on another node, and ask it to stop.
     """
     directory = settings.profile_dir(order.arguments["profile"], order.arguments["profile_dir"])
     path = settings.cluster_file(directory, order.arguments["cluster_id"] or "")

@@ -25,7 +25,11 @@ class _Importer:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return a spec for ``ipyparallel.x`` if ``parallelz.x`` can serve it, or else None."""
+        """Return a spec for ``ipyparallel.x`` if ``parallelz.x`` can serve it, or else None.
+
+        Python's import system calls this for each import, so libraries that were written for
+        ipyparallel get our modules. None leaves the import to the other finders.
+        """
         if not _is_theirs(fullname) or importlib.util.find_spec(_our_name(fullname)) is None:
             return None
         return ModuleSpec(fullname, self)  # type: ignore[arg-type]
@@ -69,14 +73,20 @@ def replace_ipyparallel() -> None:
 
 
 def is_replacing() -> bool:
-    """Return whether ``import ipyparallel`` gives parallelz."""
+    """Return whether ``import ipyparallel`` gives parallelz.
+
+    That is so after `replace_ipyparallel` has installed its import hook in this process. The
+    client sends this setting with its tasks, so that engines import the same.
+    """
     return _importer in sys.meta_path
 
 
 def set_replacing(*, is_wanted: bool) -> None:
-    """Turn on or off that ``import ipyparallel`` gives parallelz.
+    """Install or remove the import hook by which ``import ipyparallel`` gives parallelz.
 
-    An engine needs both, because it may serve programs with and without it in turn.
+    An engine needs both directions, because it may serve programs with and without the hook in
+    turn. Modules of the real ipyparallel that were imported are set aside, and put back when
+    the hook is removed.
     """
     if is_wanted == is_replacing():
         return

@@ -100,7 +100,11 @@ _decoders: dict[Role, msgspec.msgpack.Decoder[Envelope[Message]]] = {
 
 
 class Controller:
-    """One cluster's live state, and the loop that serves it.
+    """The central process of a cluster, which passes tasks and results between its peers.
+
+    It holds the cluster's live state. Its loop receives the messages of clients and engines,
+    lets the scheduler decide where tasks run, sends the answers, and has them recorded in the
+    history.
 
     Parameters
     ----------
@@ -213,23 +217,40 @@ class Controller:
             time.sleep(left_s)
 
     def stop(self, reason: str) -> None:
-        """End `run` soon; may be called from a signal handler."""
+        """Ask the controller's main loop to shut down after its current round.
+
+        This returns at once, and may be called from a signal handler, as for SIGTERM. `reason`
+        is logged, and is sent to the engines and clients when the controller says goodbye.
+        """
         self._stop_reason = reason
         self.wake()
 
     def wake(self) -> None:
-        """End the wait of the current turn; may be called from a signal handler."""
+        """Interrupt the main loop's wait for network messages, so that it goes on at once.
+
+        Otherwise it would notice a request to stop only at its next message or timer. This may
+        be called from a signal handler.
+        """
         self._waker.wake()
 
     def close(self) -> None:
-        """Close all sockets and remove the shared memory."""
+        """Close the controller's sockets and remove its shared memory when it exits.
+
+        Unsent messages are discarded. Without this, the shared memory would stay occupied after
+        the process has exited.
+        """
         self._router.close(0)
         self._waker.close()
         self._shared.close()
         self._recording.spilled.close()
 
     def turn(self) -> None:
-        """Wait until something arrives or is due, and handle it."""
+        """Run one round of the controller's main loop.
+
+        Wait until messages arrive or a timer is due, handle them, assign waiting tasks to
+        engines, and send what results from that. A round takes only a limited number of
+        messages, so that timers and broken connections are not neglected.
+        """
         due_s = self._due_s()
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
         self._membership.begin_turn(has_breaks=has_breaks)
@@ -395,7 +416,12 @@ class Controller:
         self._rejoining.handled(link, number, now_s)
 
     def _catch_up(self, session: Session, now_s: float) -> None:
-        """Handle the messages that a returning peer sent before they could be handled."""
+        """Handle the messages that were set aside while a peer reconnected after a restart.
+
+        A restarted controller must first learn which tasks that client or engine has. Until
+        then, the peer's other messages wait in `session.backlog`. They are handled here in
+        their original order.
+        """
         backlog, session.backlog = session.backlog, []
         for link, number, message, buffers in backlog:
             if message is None:

@@ -83,7 +83,12 @@ class FinalAnswers:
         self._save_batch(client_id, ended, frames)
 
     def of_aborted(self, action: EndBatch) -> None:
-        """Answer the client for tasks that were aborted while they waited."""
+        """Tell a client that its queued tasks were aborted, and record that in the history.
+
+        `action` is the scheduler's decision, which names a range of tasks. No engine reports on
+        them, so this builds one message without results for all of them, which ends the
+        client's wait.
+        """
         times_s, data = [0.0] * action.count, [b""] * action.count
         retries = max(action.run_count - 1, 0)
         ended = BatchEnded(
@@ -121,7 +126,12 @@ class FinalAnswers:
         buffers: Sequence[Buffer],
         options: TaskOptions | None,
     ) -> None:
-        """Answer the client for one task; `said` is the report of its engine, if any."""
+        """Send a client the final result or error of one task, and record it in the history.
+
+        `action` is the scheduler's decision on how the task has ended. `said` is the engine's
+        report, with its data in `buffers`, or None if there is none, as when the engine has
+        died. A result also goes to the tasks that wait for it as an input.
+        """
         data, error, outputs, times_s = b"", action.error, None, (0.0, 0.0)
         if said is not None:
             outputs, times_s = said.outputs, (said.started_s, said.completed_s)

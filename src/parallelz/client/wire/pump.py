@@ -121,11 +121,19 @@ class EndWatcher(Protocol):
     """An object that must learn when a client's connection to its controller has ended."""
 
     def take_end(self, reason: str) -> None:
-        """Handle the end of the client's connection. This may be called more than once."""
+        """React to the end of the client's connection, after which no result can arrive.
+
+        An implementation fails its futures or wakes its waiters, which would otherwise hang.
+        `reason` says why the connection has ended, for their error. This may be called more
+        than once.
+        """
 
 
 class Pump:
-    """Moves messages between a client and its controller.
+    """Sends a client's queued messages to the controller, and receives the answers.
+
+    One thread at a time, the driver, uses the sockets. A thread that waits for a result becomes
+    the driver, which saves a switch of threads. While none waits, a background thread drives.
 
     Parameters
     ----------
@@ -283,7 +291,12 @@ class Pump:
                 return False
 
     def warn(self) -> None:
-        """Raise the queued notices for the user as warnings in this thread."""
+        """Issue the client's queued notices as Python warnings in the calling thread.
+
+        A notice, such as that the controller does not answer, may arise in the background
+        thread. Call this in a thread of the user, whose code can then see, filter or catch the
+        warning.
+        """
         while (notice := self._next_notice()) is not None:
             warn_user(str(notice), type(notice))
 
@@ -293,7 +306,12 @@ class Pump:
             return self.notices.popleft() if self.notices else None
 
     def close(self) -> None:
-        """Deliver waiting messages, say goodbye and close the links. May be repeated."""
+        """End the client's connection to the controller, after delivering its unsent tasks.
+
+        Threads that wait for results get a ClusterError. This blocks until the controller was
+        told goodbye and the sockets are closed, unless the background thread itself calls it.
+        Calling it again is harmless.
+        """
         self.leave()
         self.set_obstacle(self.obstacle or CLOSED)
         if threading.current_thread() is not self._background:
@@ -320,13 +338,23 @@ class Pump:
         waits.join(self._background, timeout_s)
 
     def set_obstacle(self, reason: str) -> None:
-        """Record why nothing can arrive from the controller any more; tell `end_watchers`."""
+        """Mark the client's connection as ended, so that nothing waits for results forever.
+
+        `reason` says why nothing can arrive from the controller any more. Waits then raise a
+        ClusterError with this text, and the `end_watchers`, such as executors with unfinished
+        futures, are told at once.
+        """
         self.obstacle = reason
         for watcher in list(self.end_watchers):
             watcher.take_end(reason)
 
     def abandon(self, reason: str) -> None:
-        """Give up on a controller that has died without a word; wake all waiting threads."""
+        """Give up on a controller that is known to be gone, although it has not said goodbye.
+
+        An example is one whose batch job has failed. All threads that wait for results wake up
+        and raise a ClusterError with `reason`, and closing the client does not wait for that
+        controller.
+        """
         self.is_abandoned = True
         self.set_obstacle(self.obstacle or reason)
         self.nudge()
@@ -410,7 +438,12 @@ class Pump:
                 self._turn.notify_all()
 
     def _interrupt(self) -> None:
-        """Make the main thread stop waiting, because a signal has arrived."""
+        """Make the main thread stop waiting, because a signal has arrived.
+
+        Signal handlers are delayed during a wait, so that no message is lost. This wakes the
+        thread, whether it polls the sockets or sleeps, so that Ctrl-C still takes effect
+        promptly.
+        """
         self._waker.wake()
         with self._lock:
             self._turn.notify_all()
@@ -480,7 +513,12 @@ class Pump:
         self._waker.close()
 
     def _hand_over(self) -> None:
-        """Wait until the controller has all submissions, which would end with this process."""
+        """Before the client disconnects, wait until the controller has confirmed all its tasks.
+
+        Unconfirmed tasks could be lost when this process exits. If the controller is
+        unreachable or takes too long, warn the user and give up. If all results are here
+        already, wait only briefly.
+        """
         start_s = reached_s = time.monotonic()
         is_told = False
         while not (self.is_abandoned or self.is_handed_over()):
@@ -506,7 +544,11 @@ class Pump:
     # -- driving ---------------------------------------------------------------------------
 
     def _step(self, timeout_s: float) -> None:
-        """Send waiting messages, wait for arrivals, and handle them."""
+        """Run one round of the client's network loop: send, wait for messages, and handle them.
+
+        It also runs the timers that are due, and waits for at most `timeout_s`. Only the thread
+        that currently owns the sockets may call this.
+        """
         is_background = self._driver == "background"
         is_burst = (
             is_background
@@ -550,7 +592,12 @@ class Pump:
             self._send_waiting()  # `handle` may have added answers; other steps send them first
 
     def _check_timers(self, now_s: float) -> None:
-        """Run the timers that are due, and note when to check again."""
+        """Do the client's periodic work, and note in `_due_s` when more of it is due.
+
+        That is the upkeep of both links to the controller, the owner's `tick`, and the warnings
+        about held-back tasks or an unreachable controller. The next poll of the sockets does
+        not sleep beyond that time.
+        """
         self._due_s = min(
             self._bulk.tick(now_s),
             self._control.tick(now_s),
@@ -561,7 +608,11 @@ class Pump:
         self._outage_notice.update(now_s, is_there=is_there or self.is_abandoned)
 
     def _has_waiting(self) -> bool:
-        """Return whether any waiting message could be sent now."""
+        """Return whether any queued message could be sent to the controller right now.
+
+        If so, the network loop must not sleep. Messages do not count while their link is not
+        open, or while backpressure holds them back, because the loop would then spin.
+        """
         return bool(self.waiting or self.control_waiting) and bool(
             (
                 self.waiting
@@ -594,7 +645,11 @@ class Pump:
             link.flush()
 
     def _put_urgent(self) -> None:
-        """Send the queued requests and results that may overtake held-back submissions."""
+        """Send the queued requests and results that may overtake held-back submissions.
+
+        This is for times when the controller accepts no more tasks. A result that earlier tasks
+        need must still get through, or those could never finish and make room.
+        """
         if self._has_urgent:
             self._has_urgent = False
             for message, buffers in pop_all(self.waiting, URGENT):
@@ -612,7 +667,11 @@ class Pump:
 
 
 def _size_of(message: Message, buffers: Sequence[Buffer]) -> int:
-    """Return the size of the data in a message; the rest of it is small."""
+    """Return roughly how many bytes a message and its buffers take on the network.
+
+    Only the pickled data counts, because the rest is small. The client uses this to limit the
+    size of each batch that it sends, so that one batch does not occupy the controller for long.
+    """
     size = len(getattr(message, "data", b""))
     items = getattr(message, "items", ())
     if items:

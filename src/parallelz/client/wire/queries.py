@@ -47,7 +47,11 @@ def ask_recorder(
 def find_records(
     connection: Connection, query: Mapping[str, object], keys: Sequence[str] | None
 ) -> list[Record]:
-    """Return the records of matching tasks; see `Client.db_query`."""
+    """Search the cluster's task history, and return a dict for each task that matches.
+
+    `query` is a filter such as ``{"msg_id": {"$in": ids}}``, and `keys` names the fields to
+    return; see `Client.db_query`. The search covers the tasks of all clients.
+    """
     what = {"query": query, "keys": keys}
     return cast("list[Record]", ask_recorder(connection, "query", what))
 
@@ -55,7 +59,12 @@ def find_records(
 def known_records(
     connection: Connection, task_ids: Sequence[TaskId], keys: Sequence[str]
 ) -> dict[TaskId, Record]:
-    """Return records of tasks by id, without unknown tasks."""
+    """Fetch the history's records of these tasks, and return them by task id.
+
+    `keys` names the fields to fetch, such as "status". Tasks that the history does not have,
+    perhaps because they were purged, are left out; `records_of` raises an error for them
+    instead.
+    """
     found: dict[TaskId, Record] = {}
     for some in chunked(task_ids, IDS_COUNT_MAX):
         records = find_records(connection, {"msg_id": {"$in": list(some)}}, keys)
@@ -66,7 +75,10 @@ def known_records(
 def records_of(
     connection: Connection, task_ids: Iterable[TaskId], keys: Sequence[str]
 ) -> dict[TaskId, Record]:
-    """Return records of tasks by id.
+    """Fetch the history's record of each of these tasks, and return them by task id.
+
+    This is how a client learns about tasks that it does not hold itself, for example to
+    resubmit them or get their results. `keys` names the fields to fetch, such as "status".
 
     Raises
     ------
@@ -78,7 +90,11 @@ def records_of(
 
 
 def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
-    """Return the status of tasks by id, without unknown ones; "pending": it has not ended."""
+    """Ask the cluster's history how these tasks have ended; return each status by task id.
+
+    A status is a word such as "ok" or "error", or "pending" if the task has not ended. Tasks
+    that the history does not have are left out; `statuses_of` raises an error for them instead.
+    """
     found: dict[TaskId, str] = {}
     for some in chunked(task_ids, IDS_COUNT_MAX):
         found |= ask_recorder(connection, "status", {"task_ids": some})
@@ -86,7 +102,10 @@ def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[T
 
 
 def statuses_of(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
-    """Return the status of tasks by id; ``"pending"`` if a task has not ended.
+    """Ask the cluster's history how these tasks have ended; return each status by task id.
+
+    A status is a word such as "ok" or "error", or ``"pending"`` if the task has not ended. This
+    works for the tasks of any client, and does not fetch their results.
 
     Raises
     ------
@@ -127,7 +146,11 @@ class OverviewPoller:
         self._asked: Request | None = None
 
     def poll(self, timeout_s: float) -> Overview | None:
-        """Return the answer of the controller, or None if it takes too long.
+        """Ask the controller for an `Overview` of its engines and tasks, and return it.
+
+        Return None if it has not arrived within `timeout_s`, so that a display or a scaling
+        thread stays responsive while the controller is away. The next call then waits for the
+        same request instead of sending another.
 
         Raises
         ------

@@ -68,7 +68,11 @@ class WidgetState:
         self._state = {**self._state, **state}
 
     def answer(self) -> None:
-        """Send the whole state to the browser that has just asked for it."""
+        """Send all current values of a task's Jupyter widget to a browser that has asked.
+
+        A browser does so after the notebook page was reloaded. The client answers from its own
+        copy, so the engine that has the real widget need not be asked.
+        """
         data = {
             "method": "update",
             "state": self._state,
@@ -77,7 +81,12 @@ class WidgetState:
         self.comm.send(data, buffers=list(self._buffers.values()))
 
     def close(self) -> None:
-        """Forget the widget. Its view stays as it is."""
+        """Remove this copy of a task's widget from the registry of `ipywidgets`.
+
+        Call this when the task has closed the widget, so that a browser that loads the page
+        later does not get it. This sends nothing to the browser, so what is displayed stays as
+        it is.
+        """
         if (widgets := _registry()) is not None:
             widgets.pop(self.model_id, None)
 
@@ -89,7 +98,11 @@ class WidgetState:
         raise AttributeError(name)
 
     def get_state(self, **_: object) -> dict[str, Any]:
-        """Return a copy of the widget's attributes, with binary values put back in place."""
+        """Return a copy of the widget's attributes, with binary values put back in place.
+
+        `ipywidgets` calls this as it would for a widget of its own, when a reloaded browser
+        asks for all widgets. So the widgets of tasks survive a reload.
+        """
         state = copy.deepcopy(self._state)
         for path, buffer in self._buffers.items():
             place: Any = state
@@ -117,7 +130,11 @@ def _registry() -> dict[str, Any] | None:
 
 
 def is_open(comm_id: str) -> bool:
-    """Return whether a widget can be displayed; if it has not arrived yet, wait for it."""
+    """Return whether the notebook has the task's widget `comm_id`, so it can be displayed.
+
+    The output that shows a widget may arrive before the widget itself, so wait for it for up to
+    `OPENING_TIMEOUT_S`. Return False if its task has closed it, or it does not arrive in time.
+    """
     from comm import get_comm_manager
 
     def is_settled() -> bool:
@@ -209,7 +226,11 @@ class WidgetViews:
 
 
 def _show(outputs: Iterable[tuple[str, dict[str, Any]]]) -> None:
-    """Show the output of the widgets' handlers on an engine."""
+    """Display in this notebook what the callbacks of widgets have output on an engine.
+
+    For example, a task's button may print text when it is clicked. Each of `outputs` is the
+    type of a Jupyter message with its content; only printed text and rich displays are shown.
+    """
     from IPython.display import display
 
     for kind, content in outputs:

@@ -124,7 +124,11 @@ class Autoscaler:
                 logger.info("= the number of engines stays as it is: %s", error)
 
     def _connected(self) -> Client:
-        """Return a new client. On a busy host, the controller may answer only later."""
+        """Connect a client for the scaling thread, retrying until the controller answers.
+
+        On a busy host, that may take several attempts, and giving up would leave the cluster
+        without scaling. Raise the error only if the cluster or the scaling was stopped.
+        """
         while True:
             try:
                 return self._connect()

@@ -95,7 +95,11 @@ def report_loss(controller: LaunchedController, of_client: weakref.ref[Connectio
 
 
 def has_ended(engine: EngineInfo) -> bool:
-    """Return whether an engine is dead, as far as this host can tell."""
+    """Return whether an engine ran on this host, and its process has exited.
+
+    After engines were stopped, this finds those that a client still lists, so the caller can
+    wait until it has caught up. For an engine on another host, the result is always False.
+    """
     with contextlib.suppress(OSError):  # no more files can be opened
         return engine.peer.host_id == host_id() and not process_started(engine.peer.pid)
     return False

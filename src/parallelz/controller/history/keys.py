@@ -23,10 +23,12 @@ VERSION = 1  # of a key's file, in its first line; files without that line have 
 
 
 def history_keys(profile_dir: Path) -> list[bytes]:
-    """Return the key of a profile, which is created if there is none, and then the others.
+    """Return the secret keys for signing and checking records in a shared history database.
 
-    The others are those of the user's other profiles on this host, and those that the user has
-    copied here from other hosts.
+    Records contain pickles, which can run code, so only those signed with one of these keys are
+    trusted. The first key is the profile's own, which is created if there is none. The others
+    are those of the user's other profiles on this host, and those that the user has copied here
+    from other hosts.
 
     Raises
     ------
@@ -66,7 +68,11 @@ def home_host(profile_dir: Path) -> str:
 
 
 def _create(path: Path) -> None:
-    """Create a key, unless another recorder of this profile does so at the same time."""
+    """Write a new random key, with which a profile signs its history, to a private file.
+
+    If another process of this profile creates the file at the same time, its key is kept, so
+    that both use the same one.
+    """
     make_private_dir(path.parent, parents=True, exist_ok=True)
     content = f"version {VERSION}\n{secrets.token_hex(KEY_SIZE)}\n"
     with contextlib.suppress(FileExistsError):

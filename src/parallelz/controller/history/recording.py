@@ -95,18 +95,34 @@ UNCLAIMED_WAITING_BYTES_MAX = 128 * 1024 * 1024
 
 
 class RecorderProcess(Protocol):
-    """The part of a recorder's `subprocess.Popen` that is used here."""
+    """The controller's handle on the recorder, the child process that writes the history.
+
+    It lists the part of `subprocess.Popen` that the controller needs to notice the recorder's
+    death or kill it, so that a fake can take its place.
+    """
 
     pid: int
 
     def poll(self) -> int | None:
-        """Return the recorder's exit code, or None while it runs."""
+        """Return the exit code of the process that writes the history, or None while it runs.
+
+        This does not block. The controller calls it regularly, so that it can restart a
+        recorder that has died.
+        """
 
     def kill(self) -> None:
-        """Kill the recorder process."""
+        """Kill the process that writes the history, without letting it finish its work.
+
+        The controller does so if that process stops responding, or does not exit in time when
+        the cluster stops.
+        """
 
     def wait(self) -> int:
-        """Wait until the recorder exits, and return its exit code."""
+        """Block until the process that writes the history has exited; return its exit code.
+
+        The controller calls this after killing that process at shutdown, so that it is really
+        gone before the controller ends.
+        """
 
 
 OnAnswer = Callable[[Reply, Sequence[Buffer], float], None]
@@ -114,7 +130,11 @@ OnAnswer = Callable[[Reply, Sequence[Buffer], float], None]
 
 
 class Recording:
-    """Sends records and questions to the recorder, and tracks what it has stored.
+    """The controller's side of the task history, which a separate recorder process writes.
+
+    It sends the recorder records and queries, tracks what is stored, and restarts the recorder
+    if it dies. Messages of clients and engines are acknowledged only once they are stored, so a
+    controller that is killed loses nothing.
 
     Parameters
     ----------
@@ -213,7 +233,12 @@ class Recording:
         name: str,
         buffers: Sequence[Buffer],
     ) -> bool:
-        """Record a submission; return whether the history can run its tasks again."""
+        """Queue a record of a client's newly submitted tasks for the history.
+
+        `name` is that of their function, and `buffers` has their large arguments. Return
+        whether the arguments are small enough for the history to keep. If not, the tasks cannot
+        be run again from the history alone, as after a restart of the controller.
+        """
         is_kept = record.keeps_payload(message, buffers)
         if is_kept and (buffers or isinstance(message, SubmitMap)):
             is_kept = self._has_room(session_id, message, buffers)
@@ -253,7 +278,12 @@ class Recording:
         client: Session | None,
         options: TaskOptions | None = None,
     ) -> None:
-        """Record the end of a task. The answer for its client must have been added before."""
+        """Queue a task's result or error for the history, where it can be looked up later.
+
+        The answer must have been queued for its client before. `engine` and `client` are None
+        if they are gone. A large result is only stored if its client is gone or the task has
+        tags. Its engine keeps it until it is stored or delivered.
+        """
         item: RecordItem | None = None
         stays = client is not None and must_stay_on_engine(message, buffers, client)
         if self._start is not None:
@@ -321,10 +351,11 @@ class Recording:
         engine: Session | None,
         client: Session | None,
     ) -> None:
-        """Queue the record `item` for the end of tasks; it is None if there is no history.
+        """Queue the history's record of how tasks have ended, at once or after their delivery.
 
-        If `engine` and `client` are given, the record waits until the client has the results,
-        and the engine keeps them meanwhile.
+        `item` is that record, or None if there is no history. If `engine` and `client` are
+        given, the record waits until the client has the results. The engine keeps them
+        meanwhile, so they are not lost if the controller dies.
         """
         if item is not None:
             self._restart_progress_clock()
@@ -340,24 +371,41 @@ class Recording:
         """Acknowledge the messages that were waiting for these tasks to end.
 
         With `is_recorded`, that happens only after the record of their end is stored.
+
+        For example, a client keeps the large arguments of a task until then, so that it can
+        send them again to a restarted controller.
         """
         if self.pending_acks.awaits_ends:
             self.pending_acks.ended(task_ids, self._target if is_recorded else None)
 
     def _warn_if_omitted(self, message: TaskEnded, size: int, *, is_claimed: bool) -> None:
-        """Log the first result that is too large for the history."""
+        """Log a warning that a task's result of `size` bytes is too large for the history.
+
+        This explains why it cannot be fetched from there later. It is logged only once per
+        controller. `is_claimed` says that the history need not keep the result for its client;
+        otherwise a higher limit applies.
+        """
         if self._has_omitted or (size <= UNCLAIMED_BYTES_MAX and not is_claimed):
             return
         self._has_omitted = True
         logger.warning(OMITTED, message.task_id, size_text(size))
 
     def _restart_progress_clock(self) -> None:
-        """Restart the timer that detects a stuck recorder, if it had nothing to store."""
+        """Restart the timer that detects a stuck recorder, if it had nothing to store.
+
+        The recorder is the process that writes the history. Call this before anything starts to
+        wait for it, so that the time in which it was merely idle does not count as a failure to
+        respond.
+        """
         if not self.pending_acks.awaits_records:
             self._progress_s = self._clock()
 
     def engine_changed(self, engine: EngineInfo, cause: str) -> None:
-        """Record that an engine has joined (`cause` is ""), or why it is gone."""
+        """Record in the history that an engine has joined the cluster or has left it.
+
+        `cause` says why the engine is gone, and is "" if it has joined. A restarted controller
+        learns from these records which engines the cluster had.
+        """
         if self._start is not None:
             self._add(record.encode(record.EngineRecord(engine, cause, self.unix_time_s())))
 
@@ -476,9 +524,11 @@ class Recording:
     # -- what it has -----------------------------------------------------------------------
 
     def attach(self, link: Link) -> Link:
-        """Use the link of a recorder that has connected, and return it.
+        """Start to send records over `link`, which leads to a newly connected recorder.
 
-        The recorder gets all records that its predecessor has not acknowledged.
+        The recorder is the process that writes the history. If it replaces a dead one, it gets
+        all records that its predecessor has not acknowledged, so none is lost. Return the same
+        link.
         """
         if self.link is not None and self.link.session is not link.session:
             # An acknowledgement of the last recorder may come late, and means other envelopes.
@@ -512,7 +562,12 @@ class Recording:
 
     @property
     def _target(self) -> int:
-        """The number of the envelope that takes the latest record to the recorder."""
+        """The number of the batch of records that has, or will have, the latest queued record.
+
+        Records go in numbered batches (envelopes) to the recorder, the process that writes the
+        history. Once it has acknowledged this number, everything queued so far is stored. So
+        whatever must wait for the history waits for this number.
+        """
         made = self._acked_before + self._sender.number
         return made + bool(self._sender.waiting) + bool(self._records)
 
@@ -533,7 +588,12 @@ class Recording:
         self.pending_acks.until_recorded(link, number, None if is_safe else target)
 
     def when_recorded(self, act: Callable[[], None], *, is_urgent: bool = True) -> None:
-        """Call `act` once all present records are stored, or recording has been given up."""
+        """Call `act` once everything that is queued for the history so far has been stored.
+
+        This delays a step, such as confirming tasks to a client, until it would survive the
+        controller's death. `act` also runs if there is no history, or recording has been given
+        up. With `is_urgent`, the records are sent at once instead of with the next batch.
+        """
         target = self._target
         is_safe = self._start is None or target <= self._acked_before + self._acked
         if is_safe or not self._is_holding_back:
@@ -545,7 +605,12 @@ class Recording:
             self.pending_acks.call_when_recorded(target, act)
 
     def delivered(self, client: Link) -> None:
-        """Record the ends of tasks whose results the client has received."""
+        """Queue the history's records of tasks whose results a client has just acknowledged.
+
+        Those records were held back, and the engines kept the results, in case the client never
+        got them. Each engine may free its copy once the record is stored. `client` is the link
+        to that client.
+        """
         for item, hold, task_ids in self.pending_acks.delivered(client):
             if item is None:
                 self.pending_acks.release_one(hold)
@@ -556,7 +621,11 @@ class Recording:
             self._note_ends(task_ids, is_recorded=item is not None)
 
     def client_is_gone(self, client: Link) -> None:
-        """Record the results that a client has not received, whatever their size."""
+        """Store in the history all results, even large ones, that a departed client missed.
+
+        Otherwise they would be lost, and the user could not fetch them with a later client.
+        Their engines keep them until they are stored. `client` is the link to that client.
+        """
         for item, hold, task_ids in self.pending_acks.delivered(client, all_of_them=True):
             if item is None:
                 self.pending_acks.release_one(hold)
@@ -568,9 +637,11 @@ class Recording:
             self._unclaimed.put(item, hold, task_ids)
 
     def _add_unclaimed(self, item: RecordItem) -> int:
-        """Send the recorder a large result that no client may have.
+        """Send the history a large result whose client may never receive it, so it is not lost.
 
-        Return the number of the envelope that contains it.
+        Warn users if the history may soon delete such results. Return the number of the
+        envelope that contains it; once the recorder process acknowledges that, the engine may
+        free its copy.
         """
         if isinstance(item, Unencoded) and not item.frames:
             item = item.encode()
@@ -583,9 +654,11 @@ class Recording:
         return self._target
 
     def _has_room_for_more(self) -> bool:
-        """Whether the recorder can take another large result that no client may have.
+        """Return whether the history's backlog is small enough to add another large result.
 
-        It is also true if recording has failed; `_add` then drops what exceeds its limit.
+        Large results that their client may never receive go to the history. They wait while
+        this is False, so that the backlog stays bounded and none is dropped. It is also true if
+        recording has failed; `_add` then drops what exceeds its limit.
         """
         return self.unrecorded_bytes <= UNCLAIMED_WAITING_BYTES_MAX or not self._is_holding_back
 
@@ -604,12 +677,20 @@ class Recording:
 
     @property
     def has_history(self) -> bool:
-        """Whether the cluster keeps a history."""
+        """Whether this cluster stores its tasks and results in a database, the history.
+
+        It is False with ``store="none"``. Nothing then keeps the results of an absent client,
+        so the controller is more patient with one that may only be asleep.
+        """
         return self._start is not None
 
     @property
     def is_healthy(self) -> bool:
-        """Whether the recorder is connected and has not failed, however slow it is."""
+        """Whether the process that writes the history is connected and has not failed.
+
+        A slow one counts as healthy. A restarted controller keeps waiting for the history's
+        earlier tasks while this is true, instead of giving up on them.
+        """
         return self._is_connected and self._failing_since_s == math.inf
 
     @property
@@ -648,12 +729,21 @@ class Recording:
         )
 
     def notify(self, text: str, *, is_about_loss: bool = True) -> None:
-        """Warn the users of all clients that something may be lost, or explain a wait."""
+        """Log a warning about the history, and queue it to be shown by all connected clients.
+
+        An example of `text` is that the database fails. `is_about_loss` is True if it concerns
+        records that may be lost, and False if it only explains a wait.
+        """
         logger.warning("! %s", text)
         self.notices.append(Notice(f"history: {text}", is_about_loss))
 
     def take_trouble(self, message: StoreTrouble) -> None:
-        """Handle the recorder's report that the database fails or works again."""
+        """Handle the recorder's report that the history's database fails or works again.
+
+        The users of all clients are told, and after a recovery also how many records were lost.
+        `message.text` is the error, or "" after a recovery. If a failure lasts, the controller
+        stops waiting for the history, so that tasks go on.
+        """
         if message.text:
             self.trouble = message.text
             self._note_failing()
@@ -670,7 +760,10 @@ class Recording:
     # -- questions -------------------------------------------------------------------------
 
     def ask(self, session: Session, message: AskHistory) -> bool:
-        """Forward a query to the recorder, after all queued records.
+        """Forward a client's query to the recorder, the process that keeps the task history.
+
+        The query follows all queued records, so a client always finds the tasks that it has
+        just submitted. `answered` later passes the reply to that client's `session`.
 
         Returns
         -------
@@ -707,7 +800,12 @@ class Recording:
         return self._next_question
 
     def answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
-        """Deliver the recorder's answer to the client that has asked, or to the controller."""
+        """Deliver the recorder's answer to the client that has asked, or to the controller.
+
+        The recorder is the process that keeps the history, and `reply` answers a query about
+        it. A client gets the reply under its own request id. For a query of the controller
+        itself, the callback given to `inquire` runs.
+        """
         if (on_answer := self._own.pop(reply.request_id, None)) is not None:
             on_answer(reply, buffers, now_s)
         elif (asked := self._askers.pop(reply.request_id, None)) is not None:
@@ -716,12 +814,20 @@ class Recording:
 
     @property
     def unrecorded_bytes(self) -> int:
-        """Size of the records that the recorder has not acknowledged."""
+        """How many bytes of records the controller holds that the history has not stored yet.
+
+        It shows how far the database is behind. The cluster's metrics report it, and further
+        large results wait while it is high.
+        """
         waiting = self._waiting_bytes if self._sender.waiting else 0
         return self._sender.kept_bytes + waiting
 
     def dump(self) -> dict[str, object]:
-        """Return the state of the recording, for a bug report."""
+        """Return a dict that shows whether the history keeps up, for a bug report.
+
+        It has the pid of the recorder process, how much waits to be stored, how many records
+        were lost, and the database's error, if any.
+        """
         return {
             "is_kept": self._start is not None,
             "pid": None if self._process is None else self._process.pid,
@@ -735,7 +841,12 @@ class Recording:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when records must be sent, or the recorder checked; None if nothing waits."""
+        """Return when the controller's loop must next wake up for the sake of the history.
+
+        That is when the collected records must be sent to the recorder process, or when to give
+        up on one that stores nothing. `check_timers` then does it. Return None if nothing
+        waits.
+        """
         if self._flush_by_s is not None:
             return self._flush_by_s  # soon, and the other timers are checked then
         if (due_s := self.spilled.next_deadline_s()) is not None:
@@ -743,7 +854,12 @@ class Recording:
         return self._given_up_s if self.pending_acks.awaits_records else None
 
     def check_timers(self, now_s: float) -> None:
-        """Send collected records, and restart a dead recorder."""
+        """Do the history's periodic work; the controller's loop calls this regularly.
+
+        Send the collected records to the recorder, the process that stores them, and restart it
+        if it has died. If it stores nothing for long, warn users, and finally stop waiting for
+        it, so that tasks go on.
+        """
         self.spilled.check_timers(now_s)
         if self._flush_by_s is not None and now_s >= self._flush_by_s:
             self._flush()
@@ -789,7 +905,12 @@ class Recording:
             self.answered(Reply(number, error=ErrorInfo("StoreError", self.trouble)), (), now_s)
 
     def silence(self, now_s: float, least_s: float = SILENT_S) -> str:
-        """Return a message if records have waited in vain for `least_s`; otherwise ""."""
+        """Return a sentence that tells users that the history is stuck, or "" if it is not.
+
+        It is stuck if records are waiting, and the recorder process has stored nothing for
+        `least_s` seconds. Engines may pause meanwhile, so the sentence explains why tasks make
+        no progress.
+        """
         silent_s = now_s - self._progress_s
         if silent_s < least_s or not self.pending_acks.awaits_records:
             return ""
@@ -818,7 +939,11 @@ class Recording:
             self._process.kill()
 
     def finish(self, turn: Callable[[], None]) -> None:
-        """Run the controller's loop until the recorder has stored everything and has ended."""
+        """At shutdown, wait until the recorder process has stored the whole history and exited.
+
+        `turn` runs one round of the controller's loop, which must go on so that the last
+        records are sent. A recorder that takes longer than `FINISH_TIMEOUT_S` is killed.
+        """
         if self._process is None:
             return
         self._is_finishing = True
@@ -838,7 +963,11 @@ class Recording:
 
 
 def _last_words(dead: RecorderProcess) -> str:
-    """Return the error that a recorder has printed before it exited, if any; only once."""
+    """Return the last line that a dead recorder, the history's writer, has printed to stdout.
+
+    That is its error, with which users can be told why the history fails. This closes the pipe,
+    so a second call returns "", as does one for a recorder that has printed nothing.
+    """
     if not isinstance(dead, subprocess.Popen) or dead.stdout is None or dead.stdout.closed:
         return ""
     with dead.stdout as pipe:

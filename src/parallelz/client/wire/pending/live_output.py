@@ -18,23 +18,30 @@ KEPT_LENGTH_MAX = 2 * STREAM_LENGTH_MAX  # two updates may arrive before a reade
 
 
 class StreamText(msgspec.Struct, frozen=True):
-    """What has arrived of a task's stdout or stderr: pieces of text with their positions.
+    """The part of a running task's stdout or stderr that the client has received so far.
 
-    Text between the pieces is missing.
+    It lets users read output before the task ends. Very long output arrives with gaps, so
+    `parts` has each piece of text with its position in the whole stream. Text between the
+    pieces is missing.
     """
 
     parts: tuple[tuple[int, str], ...] = ((0, ""),)
 
     @property
     def length(self) -> int:
-        """The length of the whole stream so far."""
+        """How many characters the task has written to this stream, including missing ones.
+
+        This is the position at which its next output will start.
+        """
         start, text = self.parts[-1]
         return start + len(text)
 
     def extended(self, text: str, end: int) -> StreamText:
-        """Return a copy with `text` added, which ends at the position `end` of the stream.
+        """Return a copy of this output with the task's newly arrived `text` appended.
 
-        The oldest text is dropped if the total would exceed `KEPT_LENGTH_MAX`.
+        `end` is the position in the whole stream at which `text` ends. It reveals gaps, and
+        text that has arrived before. To limit the client's memory, the oldest text is dropped
+        if the total would exceed `KEPT_LENGTH_MAX`.
         """
         if end <= self.length:
             return self
@@ -51,7 +58,11 @@ class StreamText(msgspec.Struct, frozen=True):
         return StreamText(tuple(parts))
 
     def between(self, start: int, end: int) -> Iterator[str | range]:
-        """Yield the texts between two positions, and a range for each that is missing."""
+        """Yield the task's output from the character position `start` up to `end`, in pieces.
+
+        Text that the client has is yielded as a string, and each gap as the range of its
+        positions. So a reader can remember what it has missed, and show it later.
+        """
         for position, text in self.parts:
             if missing := range(start, min(position, end)):
                 yield missing
@@ -60,7 +71,11 @@ class StreamText(msgspec.Struct, frozen=True):
             start = max(start, position + len(text))
 
     def after(self, start: int) -> str:
-        """Return the text from a position on, with a marker wherever some is missing."""
+        """Return what the task has printed from the character position `start` on.
+
+        The text is for the user. A marker replaces each part that was left out because the
+        output was too long.
+        """
         pieces = self.between(start, self.length)
         return "".join(k if isinstance(k, str) else cut_mark(len(k)) for k in pieces)
 

@@ -115,7 +115,11 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     items: Items
 
     def answer(self, index: int) -> Answer:
-        """Return the end of one of the tasks, given its index in the submission."""
+        """Build a separate `Answer`, with the pickled result and times, for one of these tasks.
+
+        `index` is the task's position in the whole map. To save memory, results that arrived
+        together share this one object, and an `Answer` is only built when it is read.
+        """
         place = index - self.first
         data, buffers = payload_of(self.items[place], self.head)
         times_s = times_at(self.started_s, self.completed_s, place)
@@ -235,7 +239,12 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     argument_bytes: int = 0
 
     def with_tasks(self, count: int) -> Submission:
-        """Make this a submission of `count` unfinished tasks instead of one, and return it."""
+        """Make this a submission of `count` unfinished tasks instead of one, and return it.
+
+        A new submission has room for a single task's answer only, because most calls need no
+        more. A map or a call on several engines needs a list of answers. `count` may be 0 if
+        `extend` adds the tasks later.
+        """
         self.several = [None] * count
         self.unsliced, self.holds = [], {}
         self.pending_count = count
@@ -252,33 +261,51 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         self.several += [None] * count
 
     def is_pending(self, index: int) -> bool:
-        """Return whether there is a task with this index, and it has not ended."""
+        """Return whether the client still waits for the outcome of this call's task at `index`.
+
+        `index` counts from 0 within the call, like the items of a map. If there is no such
+        task, the result is False, so an answer for it is ignored like a duplicate.
+        """
         several = self.several
         if several is None:
             return self.answer is None and not index
         return index < len(several) and several[index] is None
 
     def has_ended(self, index: int) -> bool:
-        """Return whether the task at `index` has its answer."""
+        """Return whether the result or error of this call's task at `index` has arrived.
+
+        If so, reading it does not block. `index` counts from 0 within the call.
+        """
         return not self.is_pending(index)
 
     def pending_numbers(self) -> Iterator[int]:
-        """Yield the numbers of the tasks that have not ended."""
+        """Yield the numbers of this call's tasks whose outcome has not arrived, in order.
+
+        A number counts all tasks of the client, unlike an index, and is part of the task's id.
+        So the unfinished tasks of a long map can be named to the controller without building an
+        id for each.
+        """
         kept = [self.answer] if self.several is None else self.several
         are_pending = map(operator.is_, kept, itertools.repeat(None))
         return itertools.compress(itertools.count(self.first_number), are_pending)
 
     def notable_answers(self) -> Iterator[tuple[int, Answer]]:
-        """Yield the answers that may have output or errors, in order, with their indices."""
+        """Yield ``(index, answer)`` for the finished tasks that may have output or errors.
+
+        They are in the order of their indices. Tasks that succeeded silently and arrived in a
+        batch are skipped, so finding the failures or printed text of a huge map is fast.
+        """
         answers = self.answers
         for index in (0,) if self.unsliced is None else sorted(self.unsliced):
             if (answer := answers[index]) is not None:
                 yield index, answer
 
     def notable_indices(self, start: int) -> list[int]:
-        """Return the indices of the finished tasks that may have output or errors.
+        """Return the indices of this call's finished tasks that may have output or errors.
 
-        They are in order of arrival, and the first `start` of them are left out.
+        They are in order of arrival, and the first `start` of them are left out. So a live
+        display can pass how many it has seen, and get only the rest, without scanning a whole
+        map at each refresh.
         """
         if self.unsliced is not None:
             return self.unsliced[start:]
@@ -286,12 +313,20 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     @property
     def answers(self) -> Sequence[Answer | None]:
-        """The answer of each task, or None for a task that has not ended."""
+        """The outcome of each task of this call, in order; None for one that has not ended.
+
+        An `Answer` has the pickled result or the error. This sequence hides that single tasks
+        and maps store theirs in different ways.
+        """
         return (self.answer,) if self.several is None else Answers(self.several)
 
     @property
     def count(self) -> int:
-        """How many tasks this submission has."""
+        """How many tasks this call has submitted, whether they have finished or not.
+
+        It is 1 for a single call of a function. For a map that is sent in parts, it grows with
+        each part.
+        """
         return 1 if self.several is None else len(self.several)
 
     def track_buffers(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
@@ -308,20 +343,36 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     @property
     def is_sent(self) -> bool:
-        """Whether all buffers among the arguments were sent, so the user may change them."""
+        """Whether the user may change the arrays or other buffers passed to this call.
+
+        Such buffers are sent without a copy, so changing one earlier could alter what the task
+        receives. This is True once the client has released all of them.
+        """
         return all(buffer() is None for buffer in self.sending or ())
 
     @property
     def has_failed(self) -> bool:
-        """Whether any task has failed."""
+        """Whether any task of this call has so far ended without success, even by an abort.
+
+        This unpickles nothing and does not mark the failure as seen, so it is still logged if
+        the program never looks at it.
+        """
         return any(answer.status != "ok" for _, answer in self.notable_answers())
 
     def task_id(self, index: int) -> TaskId:
-        """Return the id of the task at `index`."""
+        """Return the cluster-wide id of this call's task at `index`, which counts from 0.
+
+        The id consists of the client's session id and the task's number. Users, the controller
+        and the history refer to the task by it.
+        """
         return task_id_of(self.session_id, self.first_number + index)
 
     def task_ids(self) -> list[TaskId]:
-        """Return the ids of all tasks, in order."""
+        """Return the cluster-wide ids of all tasks of this call, in the order of submission.
+
+        Users see them as `msg_ids`, and can look tasks up by them. They are built on demand, so
+        that a large map need not store a string for each task.
+        """
         session_id, first, count = self.session_id, self.first_number, self.count
         if count == 1:
             return [task_id_of(session_id, first)]
@@ -355,7 +406,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self.free((index,))
 
     def take_slice(self, answer: SliceAnswer) -> None:
-        """Store the results of consecutive, successful tasks of a map, which came together."""
+        """Store the results of consecutive, successful tasks of a map, which came together.
+
+        The tasks count as finished, and those who watch for them are notified. All share the
+        one object `answer`, which is much cheaper for a large map than an `Answer` for each.
+        """
         indices = range(answer.first, answer.end)
         for index in [index for index in self.live or () if index in indices]:
             self._settle_live(index, answer.answer(index))
@@ -363,7 +418,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         self.free(indices)
 
     def take_aborted(self, indices: range, answer: Answer) -> None:
-        """Store the one answer of pending tasks of a map that were aborted together."""
+        """Mark the map's unfinished tasks at `indices` as aborted, and notify their watchers.
+
+        All of them share the one `answer`, so aborting a huge map is cheap. An abort is
+        deliberate, so it is not logged as a failure.
+        """
         assert self.unsliced is not None
         for index in [index for index in self.live or () if index in indices]:
             self._settle_live(index, answer)
@@ -395,14 +454,24 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         self.drop(itertools.filterfalse(holds.get, indices))
 
     def drop_slice(self, answer: SliceAnswer) -> None:
-        """Free the pickled results of all tasks that arrived in one answer, even small ones."""
+        """Free the pickled results of all tasks that arrived in one answer, even small ones.
+
+        Call this after their values were unpickled and copied, so that the client does not hold
+        the same data twice. `answer` is that batch of a map's results. Its tasks still count as
+        finished.
+        """
         assert self.several is not None
         count = answer.end - answer.first
         emptied = msgspec.structs.replace(answer, items=[FREED] * count)
         self.several[answer.first : answer.end] = [emptied] * count
 
     def drop(self, indices: Iterable[int]) -> None:
-        """Drop the large ones of these results of a map, which nobody will read again."""
+        """Free the pickled data of a map's results at `indices`, which nobody will read again.
+
+        This keeps the client's memory low during a long map. Small results and errors stay, and
+        so do the status and times of each task. Unlike `free`, this does not check whether
+        anything still holds the results.
+        """
         if (several := self.several) is None:
             return
         for index in indices:
@@ -419,7 +488,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
                 several[index] = msgspec.structs.replace(answer, data=b"", buffers=(FREED,))
 
     def is_freed(self, index: int) -> bool:
-        """Return whether `free` has dropped the result of a task."""
+        """Return whether the result of the task at `index` was discarded to save memory.
+
+        The task has finished, but this client cannot read its value any more, or supply it to
+        another task that needs it.
+        """
         answer = None if self.holds is None else self.answers[index]
         return answer is not None and any(each is FREED for each in answer.buffers)
 
@@ -482,13 +555,22 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         failures.first = failures.first or answer.error
 
     def mark_failures_seen(self) -> None:
-        """Mark its failures, including later ones, as seen, so that they are not logged."""
+        """Keep the failures of this call's tasks, including later ones, from being logged.
+
+        A failure is normally logged if the program drops its result without looking at it. Call
+        this when the user has got the error in another way, or does not need the result.
+        """
         if self.failures is None:
             self.failures = UnretrievedFailures(self.name or "a task")
         self.failures.is_seen = True
 
     def show(self, index: int, message: LiveOutput) -> None:
-        """Store new output of a running task."""
+        """Store what the running task at `index` has just printed, displayed or published.
+
+        The `live_watchers` are then called, so users can follow the output before the task
+        ends. A retry of the task starts with empty output, and a message that arrives after its
+        end is ignored.
+        """
         if self.answers[index] is not None:
             return
         if self.live is None:
@@ -502,7 +584,12 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             watcher(index)
 
     def watch(self, watcher: Callable[[int], None]) -> None:
-        """Call `watcher` with a task's index whenever one ends from now on, until `unwatch`."""
+        """Call `watcher` with a task's index whenever one ends from now on, until `unwatch`.
+
+        This lets futures and iterators react to each result without polling. The callback runs
+        in the thread that receives messages, so it must be quick. It is not called for tasks
+        that have ended already.
+        """
         if self.pending_count:
             watchers = self.watchers
             if watchers is None:
@@ -535,7 +622,12 @@ class UnretrievedFailures(msgspec.Struct):
     is_seen: bool = False
 
     def log(self) -> None:
-        """Log the first failure. Of many results with equal failures, log only a few."""
+        """Log the first error of a call whose result the program has dropped unread.
+
+        Otherwise the user would never learn of the failure. Nothing is logged if it was seen.
+        If many calls fail in the same way, only the first gets a traceback, and only a few of
+        the others get a line.
+        """
         if self.is_seen or self.first is None:
             return
         error = self.first
