@@ -187,17 +187,28 @@ class View(ABC):
 
     @property
     def client(self) -> ResultValue:
-        """The `Client` that created this view."""
+        """The `Client` that created this view.
+
+        Use it for what concerns the whole cluster, as in ``view.client.ids``, if you have only
+        the view.
+        """
         return self._client
 
     @property
     def targets(self) -> int | str | Sequence[int] | None:
-        """The engines of the view, which never change."""
+        """The ids of the engines on which this view runs tasks: one id, or several.
+
+        ``"all"`` or None means all engines of the cluster. You cannot assign this; to use other
+        engines, get another view from the client.
+        """
         return list(self._targets) if isinstance(self._targets, list) else self._targets
 
     @property
     def balanced(self) -> bool:
-        """Whether one engine runs each call. Otherwise all of them do."""
+        """Whether this is a `LoadBalancedView`, which runs each call on one free engine.
+
+        It is False for a `DirectView`, which runs each call on all of its engines.
+        """
         return self._is_balanced
 
     # -- attributes ------------------------------------------------------------------------
@@ -329,7 +340,12 @@ class View(ABC):
         return MapFunction(self._connection, mode, f, sequences, is_cached=is_cached)
 
     def marked(self, label: str | None, tags: object, **others: object) -> Self:
-        """Return this view, or a copy with those of these flags that are not None."""
+        """Return a copy of the view with the given options, or the view itself if all are None.
+
+        So the keywords of one call, as in ``view.map(f, items, label="fit")``, apply only to
+        that call. `others` are further options, such as `seed`. None keeps the view's own
+        value.
+        """
         others["label"], others["tags"] = label, tags
         for value in others.values():  # each map asks, and a comprehension takes longer
             if value is not None:
@@ -337,7 +353,11 @@ class View(ABC):
         return self
 
     def _options(self) -> TaskOptions | None:
-        """Return the options for a task, or None if it has none."""
+        """Return the view's options, such as its label, in the form sent with each task.
+
+        Return None if there are none to send. The object is reused until an attribute of the
+        view changes, which keeps submitting fast.
+        """
         prepared = self._lasting
         if not prepared:
             prepared.append(lasting_options(self))
@@ -383,7 +403,12 @@ class View(ABC):
         kwargs: Mapping[str, object] | None = None,
         **flags: object,
     ) -> ResultValue:
-        """Call ``f(*args, **kwargs)`` with other options for this call; see `apply`."""
+        """Call ``f(*args, **kwargs)`` on the engines, with other options for this call only.
+
+        `flags` are options of the view, such as ``retries=2`` or ``block=True``. The view
+        itself does not change. As with `apply`, you get the result if `block` is true, and
+        otherwise an `AsyncResult`.
+        """
         return self.with_flags(**flags).apply(f, *args, **(kwargs or {}))
 
     def apply_async(self, f: UserFunction, /, *args: object, **kwargs: object) -> AsyncResult:
@@ -442,20 +467,32 @@ class View(ABC):
     def apply_async_bound(
         self, f: UserFunction, /, *args: object, **kwargs: object
     ) -> AsyncResult:
-        """Call ``f(namespace, *args, **kwargs)`` without waiting."""
+        """Call ``f(namespace, *args, **kwargs)`` on the engines, and return an `AsyncResult`.
+
+        `namespace` is the dict of the engine's variables. Through it, `f` can read what you
+        have pushed, and keep values for later calls. Like `apply_async`, this does not wait.
+        """
         return self._submit(f, (BOUND, args, kwargs))
 
     def apply_sync_bound(
         self, f: UserFunction, /, *args: object, **kwargs: object
     ) -> ResultValue:
-        """Call ``f(namespace, *args, **kwargs)`` and return the result."""
+        """Call ``f(namespace, *args, **kwargs)`` on the engines, wait, and return the result.
+
+        `namespace` is the dict of the engine's variables. Through it, `f` can read what you
+        have pushed, and keep values for later calls. Otherwise this is like `apply_sync`.
+        """
         return self._submit(f, (BOUND, args, kwargs)).get_or_cancel()
 
     @abstractmethod
     def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult: ...
 
     def _engine_ids(self) -> list[EngineId] | None:
-        """Return the engines for a call; None: the controller chooses them."""
+        """Return the ids of the engines to which the view's calls are sent directly.
+
+        A direct view overrides this. The default, None, means that calls are load-balanced: the
+        controller chooses an engine for each.
+        """
         return None
 
     def _builtin_task(self, name: str, *args: object) -> AsyncResult:
@@ -546,7 +583,11 @@ class View(ABC):
         return result
 
     def _at(self, targets: Targets) -> Self:
-        """Return this view, or an equal one for other engines."""
+        """Return a copy of this view for the engines `targets`, or the view itself for None.
+
+        So ``view.execute(code, targets=[0, 1])`` can use other engines for one call, with the
+        same options, without changing the view.
+        """
         if targets is None:
             return self
         other = copy.copy(self)
@@ -555,7 +596,11 @@ class View(ABC):
 
     @abstractmethod
     def _aim(self, chosen: int | Sequence[int] | None) -> None:
-        """Set the engines of the view; None: all."""
+        """Set the engines on which this view runs its tasks, while the view is being created.
+
+        `chosen` is one engine id, several, or None for all engines. Each kind of view stores
+        that choice in its own way.
+        """
 
     # -- actors and streams ----------------------------------------------------------------
 
@@ -728,18 +773,32 @@ class View(ABC):
 
     @abstractmethod
     def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
-        """Return how many items each task gets; None if the user has not chosen that."""
+        """Check the user's `chunksize` for a map, and return how many items each task gets.
+
+        Return None if the user has not chosen that. A direct view always returns None, and
+        warns that it ignores the option, because it gives each engine one part of the input.
+        """
 
     @abstractmethod
     def _map(
         self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
     ) -> AsyncMapResult:
-        """Submit a map whose tasks have `size` items each, as far as the view allows that."""
+        """Divide a map into tasks in the way of this kind of view, and submit them.
+
+        A balanced view puts `size` items into each task; a direct view gives each engine one
+        block instead. `kind` says whether `f` also gets the engine's namespace. `how` has the
+        options for the result, such as `ordered`.
+        """
 
     def _map_saved(
         self, name: str, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
     ) -> AsyncMapResult:
-        """Submit a map with ``save_as``."""
+        """Submit a map whose results stay on disk under `name`, as ``save_as=name`` asks.
+
+        Only a load-balanced view overrides this to do so, because any engine must be able to
+        run a missing item again. This default raises TypeError, which tells the user to use
+        such a view.
+        """
         raise TypeError(
             "save_as needs tasks that any engine can run again: use"
             " rc.load_balanced_view(targets).map_async(..., save_as=...)"
@@ -753,7 +812,13 @@ class View(ABC):
         dist: str = "b",
         chunksize: SupportsIndex | None = None,
     ) -> AsyncJoinedResult:
-        """Call `f` on parts of the sequences, usually one per engine, and join the results."""
+        """Call `f` on parts of the sequences, usually one per engine, and join the results.
+
+        Unlike in `map`, `f` gets a whole part of each sequence, not one item. Functions that
+        you decorate with `parallel` run this way. `dist` is "b" for consecutive blocks, or "r"
+        for round-robin. On a `LoadBalancedView`, `chunksize` sets the length of the parts. This
+        returns at once; ``get()`` waits for the joined result.
+        """
 
         refuse_cache(self._cache, "a parallel function")
         length, size = len(sequences[0]), self._checked_chunksize(chunksize)
@@ -1208,40 +1273,73 @@ class View(ABC):
 
     @property
     def outstanding(self) -> set[TaskId]:
-        """The ids of unfinished tasks of this view."""
+        """The ids of the tasks that you have submitted with this view and that have not ended.
+
+        They may be waiting or running. `wait`, `abort` and `cancel` apply to these tasks by
+        default.
+        """
         session_id, awaited = self._connection.session_id, self._connection.ledger.awaited
         return {task_id_of(session_id, each) for each in self._numbers if each in awaited}
 
     @property
     def results(self) -> MutableMapping[str, object]:
-        """Results of finished tasks of the client by id; see `Client.results`."""
+        """A mapping from task ids to the results of finished tasks, like `Client.results`.
+
+        It covers all tasks of the client, not only those of this view. A result is in it only
+        while you keep its `AsyncResult`.
+        """
         return ResultRegistry(self._connection.ledger, is_metadata=False)
 
     def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
-        """Wait for tasks, by default those of this view; return whether all have ended."""
+        """Wait for tasks, by default those of this view; return whether all have ended.
+
+        A task that has failed counts as ended, and its error is not raised here. After
+        `timeout` seconds, this returns False, and the tasks keep running. `Client.wait` says
+        how to name tasks in `jobs`.
+        """
         chosen = self.outstanding if jobs is None else jobs
         return tasks.wait(self._connection, chosen, timeout)
 
     def barrier(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
-        """The same as `wait`, for older programs."""
+        """Wait for tasks, by default those of this view; return whether all have ended.
+
+        This is another name for `wait`, which older programs use. It gives up after `timeout`
+        seconds.
+        """
         return self.wait(jobs, timeout)
 
     def spin(self) -> None:
-        """Handle messages that have arrived; see `Client.spin`."""
+        """Process the results and other messages that have arrived, without waiting for more.
+
+        You need not call this, because it also happens automatically. It is the same as
+        `Client.spin`.
+        """
         self._connection.spin()
 
     def abort(self, jobs: Jobs = None, targets: Targets = None, block: object = None) -> None:
-        """Abort waiting tasks, by default those of this view; see `Client.abort`."""
+        """Abort tasks that have not started, by default all those of this view.
+
+        They end with `TaskAborted`. Running tasks go on; use `cancel` to stop those, too.
+        `Client.abort` describes the parameters.
+        """
         chosen = sorted(self.outstanding) if jobs is None else jobs
         tasks.abort(self._connection, chosen, targets)
 
     def cancel(self, jobs: Jobs = None, grace: float = CANCEL_GRACE_S) -> None:
-        """Cancel tasks, by default those of this view; see `Client.cancel`."""
+        """Cancel waiting and running tasks, by default all those of this view.
+
+        They end with `TaskAborted`. A running task gets a KeyboardInterrupt. If it still runs
+        after `grace` seconds, its engine is killed and replaced. See `Client.cancel`.
+        """
         chosen = sorted(self.outstanding) if jobs is None else jobs
         tasks.cancel(self._connection, chosen, grace)
 
     def drain(self, targets: Targets = None) -> None:
-        """End the engines of the view when they are idle; see `Client.drain`."""
+        """Give the view's engines no new tasks, and end them when they are idle.
+
+        Unlike `shutdown`, this removes engines without interrupting their work. It does not
+        wait for them to end. `targets` names other engines instead. See `Client.drain`.
+        """
         self.client.drain(self._own(targets))
 
     def queue_status(
@@ -1249,7 +1347,11 @@ class View(ABC):
         targets: Targets = None,
         verbose: bool = False,  # noqa: FBT001, FBT002 - as users know it
     ) -> dict[object, object]:
-        """Return the queues of the view's engines; see `Client.queue_status`."""
+        """Return the numbers of waiting, completed and placed tasks per engine of the view.
+
+        Use this to see how busy the engines are. `targets` names other engines instead.
+        `Client.queue_status` describes the dictionary and `verbose`.
+        """
         return engines.queue_status(self._connection, self._own(targets), verbose=verbose)
 
     @ipyparallel_keywords
@@ -1288,7 +1390,11 @@ class View(ABC):
         hub: bool = False,  # noqa: FBT001, FBT002
         block: object = None,
     ) -> None:
-        """End the engines of the view; see `Client.shutdown`."""
+        """End the engines of this view, or those in `targets`, even if they are running tasks.
+
+        With `restart`, new engines start in their place. To let tasks finish first, use
+        `drain`. `Client.shutdown` describes the other parameters.
+        """
         self.client.shutdown(self._own(targets), restart, hub, block)
 
     def _own(self, targets: Targets) -> Targets:

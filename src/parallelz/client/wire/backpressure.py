@@ -22,7 +22,11 @@ NOTICE_S = 5.0
 
 
 def check_limit(value: SupportsIndex) -> int:
-    """Check a value for `max_outstanding` and return it."""
+    """Return the user's value for `max_outstanding` as an int, if it is valid.
+
+    That option limits how many unfinished tasks a client may have. Raise ValueError unless the
+    value is an integer of 1 or more.
+    """
     limit = integer_of(value)
     if limit is None or limit < 1:
         raise ValueError(f"max_outstanding must be an int, 1 or more, not {value!r}")
@@ -30,7 +34,11 @@ def check_limit(value: SupportsIndex) -> int:
 
 
 def check_when_full(value: WhenFull) -> WhenFull:
-    """Check a value for `when_full` and return it."""
+    """Return the user's value for `when_full`; raise ValueError if it is invalid.
+
+    That option says what a call does when the client has `max_outstanding` unfinished tasks:
+    "block" waits for room, and "raise" raises `QueueFull`.
+    """
     if value not in ("block", "raise"):
         raise ValueError(f'when_full must be "block" or "raise", not {value!r}')
     return value
@@ -62,7 +70,12 @@ class Backpressure:
         self._due_s = math.inf
 
     def tick(self, now_s: float) -> float:
-        """Warn if submissions have been stuck for a while; return when to call this again."""
+        """Warn the user if queued tasks cannot be sent, because the controller accepts no more.
+
+        The warning comes once per stall, after `NOTICE_S` seconds without progress, and
+        explains why the program seems to hang. Return the time at which to call this again, on
+        the clock of `now_s`.
+        """
         if not self._waiting or self._link.has_room:
             self._count, self._due_s = -1, math.inf
         elif self._link.acknowledged_count != self._count:
@@ -78,7 +91,12 @@ class Backpressure:
         return self._due_s
 
     def why(self, numbers: Iterable[int]) -> dict[int, str]:
-        """Return why tasks wait to be sent, by task number. Any thread may call this."""
+        """Return a sentence for each of these tasks that the client cannot send yet, by number.
+
+        That happens while the controller holds as many of this client's arguments as it
+        accepts. The sentence says so, and how many calls come first; ``rc.why()`` shows it to
+        the user. Any thread may call this.
+        """
         if self._link.has_room:
             return {}
         wanted, told, count = sorted(numbers), {}, 0

@@ -50,11 +50,19 @@ class CallbackThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether the caller runs in this thread."""
+        """Whether the calling code runs in the background thread for callbacks.
+
+        Such code must not wait for another callback, because that could start only after it has
+        returned.
+        """
         return threading.current_thread() is self._thread
 
     def close(self) -> None:
-        """End the thread after all pending calls. Later ones start it again for a moment."""
+        """Wait until all queued callbacks have run, and end their background thread.
+
+        So no callback is lost when the client closes. One that is queued later still runs, in a
+        thread that ends right after it.
+        """
         with self._lock:
             self._idle_s = 0.0
             self._calls.put(lambda: None)  # wakes the thread
@@ -73,7 +81,11 @@ class CallbackThread:
             del function  # otherwise its result would live until the next call
 
     def _next(self) -> Callable[[], object] | None:
-        """Wait for the next function, or return None when the thread should end."""
+        """Wait for the next queued callback and return it; return None if none comes in time.
+
+        The background thread then ends, so an idle client keeps no thread for callbacks. That
+        is decided under the lock, so a callback that is queued at the same moment is not lost.
+        """
         try:
             return self._calls.get(timeout=self._idle_s)
         except Empty:

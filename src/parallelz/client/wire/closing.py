@@ -85,7 +85,11 @@ class _ExitHandler:
 
     @property
     def has_clients(self) -> bool:
-        """Whether any client of this process is open."""
+        """Whether this process has any client that has not been closed yet.
+
+        Hooks that all clients share, such as those in IPython's shell, are removed once this is
+        false.
+        """
         return bool(self._pumps)
 
     def wait_for(self, pump: Pump) -> None:
@@ -133,16 +137,22 @@ class _ExitHandler:
         term_unused_context()
 
     def remove_unused(self) -> None:
-        """Remove the signal handlers if no client or cleanup needs them.
+        """Remove the handlers of SIGTERM and SIGHUP if no open client or cleanup needs them.
 
-        Only a call in the main thread can remove them completely.
+        They exist to deliver unsent tasks and run cleanups before the process ends. Without
+        them, the signals have their default action again. Only a call in the main thread can
+        remove them completely.
         """
         with self._lock:
             for handler in () if self._pumps or self._cleanups else self._handlers:
                 handler.remove()
 
     def disown(self) -> None:
-        """Restore the default actions, because a forked process has no client."""
+        """In a fork, forget the parent's clients and cleanups, and remove the handlers.
+
+        SIGTERM and SIGHUP then have their default actions again. Otherwise a signal to the
+        child would make it wait for the parent's connections, and run the parent's cleanups.
+        """
         self._lock = threading.RLock()
         self._pumps.clear()
         self._cleanups.clear()
@@ -172,7 +182,12 @@ class _ExitHandler:
             signal_self(number)
 
     def _clean_up(self) -> None:
-        """Run the cleanups in a thread, because they may need a lock of the stopped program."""
+        """Run the registered cleanups, the latest first, before a signal ends the process.
+
+        They run in another thread, and this waits for at most `CLEANUP_TIMEOUT_S`. A cleanup
+        may need a lock that the interrupted program holds, and would otherwise keep the process
+        from ever ending.
+        """
         running = allocate_lock()
         running.acquire()
         calls = contextlib.ExitStack()
@@ -182,7 +197,12 @@ class _ExitHandler:
         running.acquire(timeout=CLEANUP_TIMEOUT_S)
 
     def stay(self) -> None:
-        """Block this thread forever if a fatal signal is already ending the process."""
+        """Block this thread forever if a fatal signal is already ending the process.
+
+        Another thread is then delivering the unsent tasks, and ends the process afterwards.
+        Meanwhile the program must not go on, or fail because its clients have left their
+        controllers. Without such a signal, return at once.
+        """
         while self.has_begun:
             time.sleep(1.0)
 

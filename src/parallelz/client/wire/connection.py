@@ -108,17 +108,27 @@ NO_BUFFERS: Sequence[Buffer] = ()
 
 
 class Request(NamedTuple):
-    """A request that was sent to the controller."""
+    """A handle for the answer to a question or order that was sent to the controller.
+
+    With it, the sender can check for the answer, take it, or drop it. The answer arrives in
+    `ledger`, the client's record of what it waits for, under the request's id, `number`.
+    """
 
     ledger: Ledger
     number: int
 
     def is_answered(self) -> bool:
-        """Return whether the answer has arrived."""
+        """Return whether the controller's answer to this request has arrived, without waiting.
+
+        Pass this method to `Connection.wait` to block until `take` can read the answer.
+        """
         return self.number in self.ledger.replies
 
     def take(self, kind: Any = Any) -> Any:  # noqa: ANN401 - a value of that type
-        """Return the answer, or None if it is empty, and forget it.
+        """Return the controller's answer, decoded as the type `kind`, or None if it is empty.
+
+        Call this only once `is_answered` is true, because it does not wait. The client then
+        forgets the answer, so it can be taken only once.
 
         Raises
         ------
@@ -132,7 +142,12 @@ class Request(NamedTuple):
         return msgspec.msgpack.decode(content, type=kind) if len(content) else None
 
     def drop(self) -> None:
-        """Forget the request, so that its answer is dropped whenever it arrives."""
+        """Forget the request, so that its answer is dropped whenever it arrives.
+
+        Call this when nobody will read the answer, as after Ctrl-C. Otherwise it would stay in
+        the client's memory. An answer that has already arrived is freed, too. The controller is
+        not told.
+        """
         self.ledger.wanted_replies.pop(self.number, None)
         self.ledger.replies.pop(self.number, None)
 
@@ -234,7 +249,12 @@ class Connection:
         return PeerLink(self.info, name, "client", ToClient, self.session_id, leases=leases)
 
     def _start_pump(self, bulk: PeerLink[ToClient], control: PeerLink[ToClient]) -> None:
-        """Connect the parts that send and receive messages, which all refer to each other."""
+        """Create and start the *pump*, the loop that sends and receives this client's messages.
+
+        `bulk` is the link to the controller for tasks, and `control` the one for urgent
+        messages. This also creates the handler of arriving messages and the periodic checks,
+        because these parts all refer to each other.
+        """
         waiting: deque[Unsent] = deque()
         self._registration = registration = Registration(
             weakref.WeakMethod(self._cancel_unreturned), self.ledger, self.definitions, waiting
@@ -322,23 +342,40 @@ class Connection:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the connection is closed."""
+        """Whether this client was closed, or belongs to the parent of this forked process.
+
+        Submitting then raises `ClientClosed`, so cleanup code checks this before it sends
+        anything. A lost controller alone does not make it true.
+        """
         return bool(self.end)
 
     @property
     def is_tunnelled(self) -> bool:
-        """Whether the cluster is reached through SSH."""
+        """Whether this client reaches its cluster through SSH.
+
+        If so, the engines probably run on other hosts, and may see other files than this
+        program.
+        """
         return self.tunnel is not None
 
     def check_open(self) -> None:
-        """Raise ClientClosed if this is closed, or ClusterError if the controller has ended."""
+        """Raise ClientClosed if the client is closed, or ClusterError if it has no controller.
+
+        Call this before submitting or waiting, so that the user gets an error with the reason,
+        and does not wait for an answer that cannot come.
+        """
         if self.end:
             raise ClientClosed(self.end)
         if self.pump.obstacle:
             raise ClusterError(self.pump.obstacle)
 
     def disown(self) -> None:
-        """Forget the connection, which belongs to the process that this one was forked from."""
+        """In a forked process, give up the inherited connection without closing it.
+
+        The parent still uses its sockets, shared memory and tunnel, so the child must not free
+        them when it exits. Using this client in the child then raises `ClientClosed`, with the
+        advice to make a new one.
+        """
         self._finalizer.detach()
         self._sharing.disown()
         if self.tunnel is not None:
@@ -353,7 +390,12 @@ class Connection:
     def submit_task(  # noqa: C901 - each condition leaves out what takes time
         self, function: Function, call: Call, options: TaskOptions | None = None
     ) -> Submission:
-        """Submit one task for any free engine."""
+        """Submit one task that any free engine may run, without waiting for its result.
+
+        `call` has the kind of call, the arguments and the keyword arguments. They are pickled
+        now, and queued for the controller. The returned `Submission` later receives the result,
+        and an `AsyncResult` reads it from there.
+        """
         if self.end or self.pump.obstacle:
             self.check_open()
         ledger = self.ledger
@@ -544,10 +586,11 @@ class Connection:
         sequences: Sequence[Iterable[object]],
         options: TaskOptions | None = None,
     ) -> list[Submission]:
-        """Submit a map: one task for each item of the sequences.
+        """Submit a map: one task for each item of the sequences, for any free engines.
 
         The items are pickled and sent in groups, so engines can start early. If an item cannot
-        be read or pickled, the tasks that were already sent are cancelled.
+        be read or pickled, the tasks that were already sent are cancelled. `kind` says how
+        engines call the function, such as with their namespace as the first argument.
 
         Returns
         -------
@@ -575,7 +618,11 @@ class Connection:
     def submit_map(
         self, function: Function, calls: Sequence[Call], options: TaskOptions | None = None
     ) -> Submission:
-        """Submit many tasks of one function for any free engines, all or none."""
+        """Submit one task of `function` for each of the `calls`, for any free engines.
+
+        All calls are pickled before the first is sent, so if one cannot be pickled, no task
+        runs. The returned `Submission` later receives the results, in the order of the calls.
+        """
         self._check_room()
         with self._open_map(function, options) as sent:
             slices = self._sliced(function, self.definitions.of(function), iter(calls))
@@ -632,7 +679,12 @@ class Connection:
 
     @contextlib.contextmanager
     def _open_map(self, function: Function, options: TaskOptions | None) -> Iterator[OpenMap]:
-        """Yield a map to which the block adds tasks; cancel them if the block fails."""
+        """Yield an empty map, to which a ``with`` block adds tasks and sends them part by part.
+
+        If the block fails, as when an item cannot be pickled, the tasks that were already sent
+        are cancelled. Otherwise they would run although the user gets no result object for
+        them.
+        """
         sent = OpenMap(self.ledger, unix_now_s(), with_trace(with_function(options, function)))
         try:
             yield sent
@@ -705,7 +757,11 @@ class Connection:
         return submission
 
     def keep(self, definition: Definition) -> Definition:
-        """Return a copy of a pickled function that later changes to its data cannot affect."""
+        """Return a copy of a pickled function that later changes to its data cannot affect.
+
+        A pickle refers to the memory of large arrays, and does not copy it. So use this for a
+        function that is sent later, or several times, while the user may change these arrays.
+        """
         with self._registration:
             return self.definitions.keep(definition)
 
@@ -752,7 +808,11 @@ class Connection:
 
     @property
     def submitted_count(self) -> int:
-        """How many tasks were submitted. Their numbers are lower than this."""
+        """How many tasks this client has submitted so far, including finished ones.
+
+        Tasks are numbered from 0, so this is also the number of the next task. A task id with
+        this number or a higher one does not exist yet.
+        """
         return self._registration.next_number
 
     def _cancel_unreturned(self, first: int, end: int) -> None:
@@ -766,7 +826,12 @@ class Connection:
         self.linter.check_engines()
 
     def _make_room(self) -> None:
-        """Wait until fewer than `max_outstanding` tasks are unfinished, or raise QueueFull."""
+        """Wait until fewer than `max_outstanding` tasks are unfinished, or raise QueueFull.
+
+        This is backpressure: it keeps a loop that submits faster than engines work from filling
+        the memory. The option `when_full` decides: "block" waits, and "raise" raises at once if
+        there is no room.
+        """
         awaited, timeout_s = self.ledger.awaited, None if self.when_full == "block" else 0
         if not self.wait(lambda: len(awaited) < self.max_outstanding, timeout_s):
             raise QueueFull(
@@ -778,7 +843,10 @@ class Connection:
     # -- asking and waiting ----------------------------------------------------------------
 
     def ask(self, request: Callable[[int], Message], *, is_read: bool = True) -> Request:
-        """Send a request without waiting for its answer.
+        """Send a request to the controller without waiting, and return a handle for its answer.
+
+        A request is a question or an order, such as to cancel tasks. The caller can go on, and
+        later read the answer with `Request.take`.
 
         Parameters
         ----------
@@ -837,11 +905,20 @@ class Connection:
             asked.drop()  # it may be large
 
     def spin(self) -> None:
-        """Send messages, and handle those that have arrived, without waiting for more."""
+        """Send queued messages, and handle those that have arrived, without waiting for more.
+
+        A long map calls this between its parts, so that engines can begin while later items are
+        still being pickled.
+        """
         self.wait(lambda: False, 0)
 
     def wait(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait until `is_done()`, which is called after each arrival; return its value."""
+        """Block until `is_done()` is true, while the client's messages are sent and received.
+
+        This is how a thread waits for results or replies: `is_done` is called again whenever
+        something has arrived. Return False if `timeout_s` passes first. Raise an error if the
+        client is closed or the controller has ended, because nothing more can arrive.
+        """
         if is_done():
             return True
         self.check_open()

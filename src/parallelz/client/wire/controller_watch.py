@@ -16,14 +16,18 @@ NO_RESTART = (
 
 
 class ControllerWatch:
-    """Checks during an outage whether the controller can come back.
+    """Checks, while a client has lost its controller, whether that can still be restarted.
+
+    A client normally waits for the controller to return. If the process that would restart it
+    is gone, too, that wait would never end.
 
     Parameters
     ----------
     runtime_dir
-        The cluster's directory on this host. None: the controller runs on another one.
+        The cluster's directory on this host. None: the controller runs on another one, and
+        nothing can be checked.
     give_up
-        Is called with the reason.
+        Ends the client's wait. It is called with the reason, for the user.
     """
 
     def __init__(self, runtime_dir: Path | None, give_up: Callable[[str], None]) -> None:

@@ -20,7 +20,10 @@ NOTICE_DELAY_S = 0.2
 
 
 class Debugged(msgspec.Struct, eq=False):
-    """A task whose debugger is open, or that has stopped and waits for that.
+    """The client's record of a task on an engine that the user is debugging, or may debug.
+
+    Either its debugger is open, or the task has stopped, as at a breakpoint, and waits for the
+    user to open it. The ids say where the user's commands must go.
 
     Attributes
     ----------
@@ -38,7 +41,10 @@ class Debugged(msgspec.Struct, eq=False):
 
 
 class Debuggers:
-    """Buffers the output of debuggers until it is read, and announces new stops.
+    """The client's side of debugging tasks that have stopped on engines, as at a breakpoint.
+
+    It tells the user of new stops, sends the user's commands to the engines, and buffers the
+    debuggers' output until it is read.
 
     Parameters
     ----------
@@ -65,7 +71,12 @@ class Debuggers:
         self._is_announcing = self._has_skipped = False
 
     def take(self, message: DebuggerSaid) -> None:
-        """Handle a message of a debugger; called by the thread that receives messages."""
+        """Process a message from the debugger of a task on an engine.
+
+        If the task has stopped, as at a breakpoint, record that and soon tell the user.
+        Otherwise queue the message, such as output or a prompt, for the thread in which the
+        user debugs that task. The thread that receives messages calls this.
+        """
         task_id = message.task_id
         if message.what == "stopped":
             stopped = self._open.pop(task_id, None) or Debugged(task_id, message.engine_id)
@@ -88,7 +99,11 @@ class Debuggers:
         return self._open.setdefault(task_id, Debugged(task_id, engine_id))
 
     def open(self, task_id: TaskId, theme: str) -> Debugged | None:
-        """Open the debugger of a task that has stopped; return None if it has gone on."""
+        """Tell the engine to open the debugger of a task that has stopped, as at a breakpoint.
+
+        Return the record in which the debugger's output arrives, or None if the task is not
+        waiting any more. `theme` names the colours of the user's IPython, for that output.
+        """
         stopped = self.stopped.pop(task_id, None)
         if stopped is not None:
             self._open[task_id] = stopped
@@ -96,7 +111,11 @@ class Debuggers:
         return stopped
 
     def skip_stopped(self) -> None:
-        """Let the stopped tasks go on, and let their engines skip all later breakpoints."""
+        """Resume the tasks that wait at a breakpoint, because the user cannot open a debugger.
+
+        Otherwise they would wait in vain. Their engines also skip this client's later
+        breakpoints. The user is told once, on stderr.
+        """
         for task_id in list(self.stopped):
             if (stopped := self.stopped.pop(task_id, None)) is None:
                 continue
@@ -106,7 +125,11 @@ class Debuggers:
                 streams.write("stderr", skipped_breakpoint(stopped.place))
 
     def forget(self, debugged: Debugged) -> None:
-        """Forget a task whose debugger has closed."""
+        """Stop collecting a task's debugger output, because the user has left its debugger.
+
+        If other tasks are waiting at breakpoints, the user is then told of them. That notice is
+        held back while a debugger is open.
+        """
         self._open.pop(debugged.task_id, None)
         if self.stopped:
             self._announce_soon()
@@ -127,7 +150,11 @@ class Debuggers:
                 timer.start()
 
     def _announce(self) -> None:
-        """Say on stderr which tasks wait for the user."""
+        """Say on stderr which tasks have stopped at a breakpoint, and how to debug them.
+
+        Otherwise they would just seem to hang. Nothing is said while the user has a debugger
+        open.
+        """
         self._is_announcing = False
         if self._open:
             return  # the user is busy with another task; `forget` announces the rest

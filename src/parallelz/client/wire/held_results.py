@@ -61,7 +61,12 @@ def _missing(results: Iterable[HeldResult]) -> str:
 
 
 class _Copy:
-    """One running download of a large result from another host."""
+    """The state of one running download of a large result from another host to the client.
+
+    `download` tracks which pieces were requested and received, and `block` collects their
+    bytes. `held` refers to the result only weakly, so the program can still drop it, which ends
+    the download.
+    """
 
     def __init__(self, held: HeldResult) -> None:
         self.held = weakref.ref(held)
@@ -98,7 +103,11 @@ class HeldResults:
         self._pid = os.getpid()
 
     def __bool__(self) -> bool:
-        """Return whether any result of this client has stayed on another host."""
+        """Return whether any result of this client has stayed on another host.
+
+        That is false for most clients, so code that reads results can skip the search for data
+        that must be downloaded first.
+        """
         return bool(self._by_task)
 
     def buffers_of(
@@ -167,7 +176,12 @@ class HeldResults:
     # -- for threads that need the bytes ----------------------------------------------------
 
     def wait(self, results: Iterable[HeldResult], timeout_s: float | None = None) -> bool:
-        """Copy results here; return whether each has arrived or is lost by the timeout."""
+        """Download large results that have stayed on the engines' hosts, and wait for them.
+
+        They go before the slow downloads in the background, because the program needs them now.
+        Return True once each has arrived or is known to be lost, and False if `timeout_s`
+        passes first.
+        """
         missing = deque(held for held in results if not held.is_settled)
         for held in missing:
             held.is_urgent = True
@@ -211,7 +225,13 @@ class HeldResults:
     # -- for the driver ------------------------------------------------------------------------
 
     def tick(self, now_s: float) -> float:
-        """Release dropped results and begin the next copies; return when to call this again."""
+        """Release the large remote results that the program has dropped, and start downloads.
+
+        The controller is told that this client does not need the dropped ones, so that their
+        hosts can free them. Downloads for which a thread waits start first; the others run one
+        at a time in the background. Return the time at which to call this again, on the clock
+        of `now_s`.
+        """
         if not (self._dropped or self._urgent or self._background):
             return math.inf
         if keys := [self._dropped.popleft() for _ in range(len(self._dropped))]:
@@ -237,7 +257,12 @@ class HeldResults:
             self.pump.put_control(CopyResult(held.task_id, held.key, held.nbytes))
 
     def introduce(self, controller_id: str) -> None:
-        """Tell a restarted controller which results this client has copied or is copying."""
+        """Tell a restarted controller which large results this client has or is downloading.
+
+        The new controller must learn that this client has copies, and unfinished downloads must
+        be requested again. Do nothing at the first connection, or if `controller_id` shows that
+        the controller is still the same.
+        """
         is_new = self._controller_id not in ("", controller_id)
         self._controller_id = controller_id
         if not is_new:
@@ -250,7 +275,12 @@ class HeldResults:
             self._begin(copy.held())
 
     def handle(self, message: HeldMessage, buffers: Sequence[Buffer]) -> None:
-        """Handle a message about a large result that has stayed on an engine's host."""
+        """Handle a message about a large result that has stayed on an engine's host.
+
+        Such a message names a source for a download, brings a piece of it, or says that the
+        result was lost or computed again. It may also ask for a piece of this client's copy, or
+        which results the client still needs.
+        """
         match message:
             case FetchValue() if (copy := self._copies.get(message.key)) is not None:
                 self._continue(copy, message)

@@ -151,12 +151,21 @@ class Inbox:
                 self._check_new_engines()
 
     def _check_new_engines(self) -> None:
-        """Warn if waiting tasks may run on a new engine that lacks a variable they need."""
+        """Warn if waiting tasks may run on a new engine that lacks a variable they need.
+
+        A plain `push` sets a variable only on the engines that are present. A task that reads
+        it would fail on an engine that has joined since.
+        """
         if self._ledger.awaited:
             self.linter.check_engines(self.pump.notices.append)
 
     def _provide(self, task_id: TaskId) -> None:
-        """Send a result that another task needs, as soon as it is ready."""
+        """Send the controller the result of `task_id`, which another task has as an argument.
+
+        The controller asks for it, as after ``view.apply(f, earlier_result)``. If the task is
+        unfinished, the result is sent when it arrives. If the task has failed, or this client
+        does not hold its result, the controller is told that there is no value.
+        """
         place = self._ledger.find_input(task_id)
         if place is None:
             self._put_value(task_id, None)
@@ -218,7 +227,12 @@ class Inbox:
             log_relay.handle(new)
 
     def _warn_of_directory(self, ended: TaskEnded, directory: str) -> None:
-        """Warn once that a balanced task has left its engine in another directory."""
+        """Warn once that a load-balanced task has changed its engine's working directory.
+
+        The engine stays in `directory`, so relative paths in later tasks would depend on which
+        engine runs them. A direct task causes no warning, because the user has chosen its
+        engine.
+        """
         found = self._ledger.find(ended.task_id)
         if found and found[0].engine_ids is None:
             text = directory_warning(found[0].name, ended.engine_id, directory)
@@ -245,6 +259,9 @@ class Inbox:
 
         They define the functions of the tasks that follow, and say which of the tasks that were
         sent earlier are unfinished.
+
+        A new controller would otherwise get tasks whose functions it lacks. `envelope_count` is
+        passed on in that report; it counts the batches of messages that the link sends again.
         """
         with self._registration:
             pop_all(self.pump.waiting, DefineFunction)  # they come first now
@@ -264,14 +281,23 @@ class Inbox:
         return [*definitions, resume]
 
     def _definitions_from(self, first: float) -> Iterator[Definition]:
-        """Yield the definitions of unfinished tasks with this number or a higher one."""
+        """Yield the pickled functions of the unfinished tasks from the number `first` on.
+
+        A restarted controller knows no functions, so it must get these before the tasks are
+        sent to it.
+        """
         for submission in reversed(self._ledger.awaited.submissions()):
             if submission.first_number + submission.count <= first:
                 return
             yield from submission.definitions
 
     def introduce_control(self, _: int) -> list[Item]:
-        """Return the unanswered requests, to send them again to a restarted controller."""
+        """Return the unanswered requests, to send them again to a restarted controller.
+
+        The new controller has never seen them, so the threads that wait for their answers would
+        otherwise wait for ever. This covers only the requests that travel on the link for
+        urgent messages.
+        """
         with self._registration:
             return [(request, ()) for request in self._questions(is_following=False)]
 
@@ -280,11 +306,19 @@ class Inbox:
         return [message for message in wanted if isinstance(message, FOLLOWING) == is_following]
 
     def give_up(self, reason: str) -> None:
-        """End all tasks as lost, because the controller has gone without a word."""
+        """Fail all unfinished tasks as lost, because the controller has died and cannot return.
+
+        A killed controller sends no goodbye, so the user would otherwise wait for ever.
+        `reason` becomes the text of the errors, also for later calls.
+        """
         self._lose(reason, is_last=True)
 
     def _lose(self, reason: str, *, is_last: bool = False) -> None:
-        """Record that the controller is gone; if `is_last`, end all tasks as lost."""
+        """Record that the controller is gone, so that later calls raise an error with `reason`.
+
+        `is_last` says that no more results can arrive. Then all unfinished tasks fail as lost,
+        so that nobody waits for them for ever.
+        """
         self.pump.is_abandoned = True
         self._loss = self.pump.obstacle or reason
         self.pump.set_obstacle(self._loss)
@@ -293,15 +327,20 @@ class Inbox:
 
 
 def _first_number(waiting: Iterable[Unsent]) -> float:
-    """Return the number of the first task that has not been sent."""
+    """Return the number of the first task in the send queue, or infinity if it has none.
+
+    All tasks with lower numbers have been sent. After a restart of the controller, the client
+    must tell it which of those are still unfinished.
+    """
     return next(chain.from_iterable(map(numbers_in, waiting)), math.inf)
 
 
 def _sent_tasks(kept: Iterable[msgspec.Raw]) -> tuple[float, dict[Digest, None]]:
-    """Return the lowest task number in these encoded messages, and the digests of functions.
+    """Return the lowest task number in these encoded messages, and their functions' digests.
 
-    The messages were sent, and are kept to be sent again. The number is infinite if they submit
-    no task.
+    The messages in `kept` were sent, and will be sent again to a restarted controller. The
+    client uses the answer to find the pickled functions that this controller must get first.
+    The number is infinite if the messages submit no task.
     """
     first = math.inf
     digests: dict[Digest, None] = {}

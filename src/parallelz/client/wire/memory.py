@@ -14,7 +14,11 @@ IDLE_S = 10.0  # a map that follows sooner is faster with the same pages
 
 
 class IdleMemory:
-    """Returns freed memory once no further task has ended for a while."""
+    """Gives the client's freed memory back to the system once no task has ended for a while.
+
+    The C library would keep it, so an idle notebook could occupy several times the size of its
+    last map's items. The delay lets a map that follows soon reuse that memory, which is faster.
+    """
 
     def __init__(self) -> None:
         self._seen_count = 0

@@ -58,9 +58,12 @@ class OpenCall:
     def refer_to(
         self, places: Sequence[tuple[Submission, int]], how: How
     ) -> tuple[object, ...]:
-        """Make tasks inputs of this call; return what `__reduce__` must return for them.
+        """Make the results of other tasks arguments of this call, without waiting for them.
 
-        On the engine, that pickle loads as the tasks' results, combined as `how` says.
+        An `AsyncResult` calls this while it is pickled, and returns the value from its
+        `__reduce__`. That is a placeholder, which the engine loads as the tasks' results.
+        `places` has each task as its submission and its index there. `how` says how the results
+        are combined, such as into a list.
         """
         # Pickling may be repeated, and a result may occur twice, but each is one input.
         numbers = [self._number_of(*place) for place in places]
@@ -101,17 +104,23 @@ def without_partial(
 
 
 class _InputFailed(BaseException):
-    """Carries the error of a failed result past code that handles pickling errors."""
+    """Carries the error of a failed task, whose result is an argument, out of the pickler.
+
+    Pickling code reports any `Exception` as a failure to pickle. This is a `BaseException`, so
+    it passes that code, and the user gets the task's own error.
+    """
 
     def __init__(self, error: Exception) -> None:
         self.error = error
 
 
 class _Local(threading.local):
-    """The call that a thread is pickling.
+    """Holds, for each thread, the call whose arguments that thread is pickling.
 
-    Until the first result is met, this holds only the ledger for an `OpenCall`, because most
-    calls have no results among their arguments.
+    Pickle passes no context to an `AsyncResult` among the arguments, so the result looks here
+    to register as an input of the call. Until the first result is met, this holds only the
+    client's `Ledger`, from which an `OpenCall` is then made, because most calls have no results
+    among their arguments.
     """
 
     call: OpenCall | Ledger | None = None
@@ -145,7 +154,11 @@ def pickling(
 
 
 def dump_waiting(call: payload.Call) -> payload.Payload:
-    """Pickle a call, and replace each `AsyncResult` in it by its value, waiting if needed."""
+    """Pickle a call, and replace each `AsyncResult` in it by its value, waiting if needed.
+
+    This is for arguments that must be complete in themselves, such as those of an initializer,
+    which engines may run much later. If such a result has failed, its error is raised.
+    """
     return pickling(None, payload.dump, call)[0]
 
 

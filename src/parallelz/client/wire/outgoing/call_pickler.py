@@ -116,7 +116,11 @@ class Seen:
         return is_new
 
     def knows(self, argument: object) -> bool:
-        """Return whether this very object was an argument of an earlier call of the client."""
+        """Return whether this very object was an argument of an earlier call of the client.
+
+        If it is large, it may then be sent to each engine only once, as a whole. So the caller
+        need not search its attributes for repeated data.
+        """
         return self._arguments.get(id(argument)) is argument
 
     def expects_repeat(self, argument: object, *, is_changed: bool) -> bool:
@@ -131,7 +135,11 @@ class Seen:
         return count.bit_count() == 1
 
     def has_other_hosts(self) -> bool:
-        """Return whether arguments may have to cross a network."""
+        """Return whether any engine runs on another host than this client.
+
+        Arguments may then have to cross a network, so it pays to try harder to send a large one
+        only once.
+        """
         return any(each.peer.host_id != self._host_id for each in self._ledger.engines.values())
 
 
@@ -345,7 +353,9 @@ class CallPickler:
     def _values_in(self, call: Call, is_whole: Callable[[object], bool]) -> Iterator[object]:
         """Yield a call's arguments that may be large, and the values in their attributes.
 
-        Objects for which `is_whole` returns True are not searched.
+        These are the candidates for being sent only once per engine if several calls have them,
+        such as one table that many small objects refer to. Objects for which `is_whole` returns
+        True are not searched.
         """
         for argument in arguments_in(call, is_whole):
             if type(argument) not in _SMALL_TYPES:
@@ -411,5 +421,9 @@ class CallPickler:
 
 
 def _arguments_of(call: Call) -> dict[int, object]:
-    """Return the arguments that may be large, also those in lists and dicts, by their ids."""
+    """Return the arguments that may be large, also those in lists and dicts, by their ids.
+
+    A map counts these ids over all its calls. That finds a large object which several calls
+    have, so that each engine gets it only once.
+    """
     return {id(each): each for each in arguments_in(call) if type(each) not in _SMALL_TYPES}

@@ -92,4 +92,8 @@ def _place_of(buffer: memoryview) -> int:
 
 
 def _nothing() -> None:
-    """Return None, like a weak reference to a copy that has been freed."""
+    """Return None, like a weak reference to a copy that has been freed.
+
+    It stands in for such a reference where a buffer was not copied, so that all remembered
+    entries can be called alike.
+    """

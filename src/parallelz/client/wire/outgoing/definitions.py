@@ -63,7 +63,11 @@ UserFunction = Callable[..., object] | Reference
 
 
 def _assigned_by(function: object) -> set[str]:
-    """Return the globals that a callable, or the code that is sent with it, may assign."""
+    """Return the names of the globals that a callable, or code sent with it, may assign.
+
+    An example is ``global total; total = 0``. Engines keep their globals between tasks, so a
+    map that must start with fresh globals sends these names along.
+    """
     code = walk(function, lambda data: [type(data)])
     functions = (each for each in code if type(each) is FunctionType)
     return {name for each in functions for name in facts_of(each.__code__).bound}
@@ -84,14 +88,19 @@ Function = UserFunction | Definition | Fixed
 
 
 def original_of(function: Function) -> object:
-    """Return the user's own function, also if it is `Fixed`."""
+    """Return the user's own function, even if it is wrapped in a `Fixed` with its pickle.
+
+    Checks that inspect the function's code need the original object. Anything that is not a
+    `Fixed` is returned as it is.
+    """
     return function.function if isinstance(function, Fixed) else function
 
 
 def distinct_name(function: Function) -> str:
-    """Return a function's name. A lambda's name gets a digest of its code appended.
+    """Return a name by which calls of the same function are recognized, as for `max_running`.
 
-    So different lambdas have different names, but the values that they capture do not matter.
+    That is the function's own name. All lambdas have the same one, so theirs gets a digest of
+    the code appended. The values that they capture do not matter.
     """
     if isinstance(function, Fixed):
         inner = function.definition if function.function is None else function.function
@@ -119,7 +128,12 @@ def with_function(options: TaskOptions | None, function: Function) -> TaskOption
 
 @dataclass
 class _SlowChecks:
-    """Measures the time spent on checking one function for changes without finding any."""
+    """Measures the time spent on checking one function for changes without finding any.
+
+    Each submission checks whether the globals that the function reads have changed, which is
+    slow if they are large. When the total time or the count of such checks in a loop gets too
+    high, the user is warned once, and advised to use a map.
+    """
 
     total_s: float = 0.0
     ended_s: float = 0.0
@@ -234,7 +248,12 @@ class Definitions:
     def plain(
         self, function: UserFunction | Definition, mode: MapMode = DEFAULT_MODE
     ) -> Definition:
-        """Return the definition of a function in its current state, without initializers."""
+        """Pickle a function in its current state, without the client's initializers.
+
+        The earlier pickle is reused if the function and the values that it reads have not
+        changed. The function is also checked for common mistakes, and for packages whose
+        versions differ on the engines. `mode` has the settings of the map that it is for.
+        """
         started_s = time.monotonic()
         known = self._cache.known(function)
         if known is not None and not self._linter.is_outdated(known, mode):
@@ -281,8 +300,9 @@ class Definitions:
     def ids_reached_by(self, function: Function) -> Set[int]:
         """Return the ids of the mutable objects that a function refers to, and possibly more.
 
-        Call this just after the function was pickled, because the answer comes from that
-        pickling.
+        A call with such an object among its arguments must be pickled together with the
+        function, or the task would get two separate copies of it. Call this just after the
+        function was pickled, because the answer comes from that pickling.
         """
         if type(function) is not FunctionType:
             if isinstance(function, Fixed):
@@ -362,7 +382,12 @@ class Definitions:
         return [_defining(each) for each in new]
 
     def _drop(self, digest: Digest) -> None:
-        """Forget a definition that the controller has forgotten."""
+        """Free the client's copy of a pickled function that the controller has forgotten.
+
+        Both ends keep only recently used functions, so that their memory stays bounded. One
+        that was sent again after a restart of the controller stays, because the next controller
+        may need it, too.
+        """
         self._slow_checks.pop(digest, None)
         if digest not in self._resent:
             self.kept.pop(digest, None)
@@ -407,7 +432,11 @@ class Definitions:
 
 
 def _defining(definition: Definition) -> Item:
-    """Return the message that sends a definition."""
+    """Return the message that gives the controller a pickled function, and its buffers.
+
+    Later tasks name that function only by its digest. The message lists the large values that
+    the function needs by their digests, too, because these are sent in messages of their own.
+    """
     data, buffers = definition.payload
     parts = [part.digest for part in definition.parts]
     message = DefineFunction(definition.digest, definition.name, data, len(buffers), parts)

@@ -32,7 +32,12 @@ A larger one is sent separately, once per engine, and the history does not keep 
 
 
 class Origin(NamedTuple):
-    """An initializer as the user gave it, for the keys of cached results."""
+    """An initializer's function and arguments as the user gave them, before pickling.
+
+    An initializer may affect the results of tasks, so the keys of cached results must include
+    it. `digest` identifies the state in which both were sent to the engines, or is a function
+    that computes that.
+    """
 
     function: Any
     call: payload.Call
@@ -77,9 +82,11 @@ class Initializers:
         self._pool_numbers = itertools.count(1)
 
     def open_pool(self) -> Initializers:
-        """Return an empty list of initializers for a new pool of this client.
+        """Return a separate, empty set of initializers for a new pool that uses this client.
 
-        Engines keep what these initializers set up until after `close_pool`.
+        A pool's initializer must run only for that pool's tasks, not for all tasks of the
+        client. The pool counts as open until `close_pool`, and engines keep what it has set up
+        at least that long.
         """
         with self._lock:
             name = f"{self._client}{POOL_MARK}{next(self._pool_numbers)}"
@@ -87,7 +94,11 @@ class Initializers:
         return Initializers(name)
 
     def close_pool(self, pool: Initializers) -> None:
-        """Let engines free what a pool has set up, when the next pool is set up."""
+        """Record that a pool has closed, so that engines may free what its initializers set up.
+
+        `pool` is what `open_pool` has returned. No message is sent now: engines learn of it
+        when the client's next pool is set up.
+        """
         self.open_pools.discard(pool._client)
 
     def add(
@@ -145,15 +156,19 @@ class Initializers:
             self._trials[number] = trial
 
     def remove(self, number: int) -> None:
-        """Remove the initializer or persistent `push` with this number."""
+        """Remove the initializer or persistent `push` with this number.
+
+        Engines then do not run it before later tasks. This takes back one that could not be
+        submitted, or that has succeeded on no engine. `number` is what `add` has returned.
+        """
         with self._lock:
             self._replace([each for each in self.entries if each.step.number != number])
 
     def clear(self, *, is_everywhere: bool) -> None:
         """Record that the user has cleared the variables of engines.
 
-        If that was on all engines (`is_everywhere`), the persistent pushes are dropped. The
-        initializers stay.
+        If that was on all engines (`is_everywhere`), the persistent pushes are dropped, so an
+        engine that joins later does not get the cleared variables. The initializers stay.
         """
         with self._lock:
             self._clear_count += 1
@@ -189,7 +204,12 @@ class Initializers:
         return msgspec.structs.replace(wrapped, parts=tuple(merged.values()))
 
     def _settle(self) -> None:
-        """Remove initializers and pushes that failed on all engines, and superseded pushes."""
+        """Remove initializers and pushes that failed on all engines, and superseded pushes.
+
+        Otherwise every engine that joins later would repeat the failure, or load values that a
+        later push overwrites. Each is judged once its first run, on the engines that were
+        present, has ended.
+        """
         for number, trial in list(self._trials.items()):
             if trial.pending_count:
                 continue

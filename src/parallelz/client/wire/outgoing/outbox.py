@@ -55,7 +55,11 @@ URGENT = FOLLOWING | ProvideValue  # these must not wait for room
 
 
 def with_inputs(options: TaskOptions | None, call: arguments.OpenCall) -> TaskOptions:
-    """Return task options that list the tasks whose results are arguments of this call."""
+    """Return task options that list the tasks whose results are arguments of this call.
+
+    For ``view.apply(f, earlier)``, that is the task behind `earlier`. From this list, the
+    controller knows which results it must wait for and pass to the new task.
+    """
     return msgspec.structs.replace(options or TaskOptions(), inputs=list(call.inputs))
 
 
@@ -67,7 +71,12 @@ def submit_message(
     options: TaskOptions | None,
     count: int = 1,
 ) -> Item:
-    """Return the message that submits one call, as the `count` tasks from `index` on."""
+    """Build the message that submits one pickled call to the controller, with its buffers.
+
+    `definition` is the function, which the message names only by its digest, and `payload` has
+    the arguments. The call becomes the task at `index` in `submission`. A direct call becomes
+    `count` tasks from there on, one for each engine, so its arguments are sent only once.
+    """
     data, buffers = payload
     call = (definition.digest, submission.submitted_s, data, len(buffers), options)
     if submission.engine_ids is None:
@@ -77,7 +86,11 @@ def submit_message(
 
 
 def unix_now_s() -> float:
-    """Return the Unix time in whole microseconds, so that it equals its datetime."""
+    """Return the current Unix time in seconds, cut to whole microseconds.
+
+    Tasks get this as their time of submission. Users see that time as a `datetime`, which has
+    no finer digits, so both forms are then equal in comparisons.
+    """
     return time.time_ns() // 1000 / 1e6  # `round` is much slower
 
 
@@ -122,7 +135,12 @@ Unsent = Item | SmallTask
 
 
 def as_message(unsent: Unsent) -> Item:
-    """Return the message and buffers for one entry of the send queue, without merging tasks."""
+    """Return the message and buffers for one entry of the send queue, without merging tasks.
+
+    An entry is either a complete message, which is returned as it is, or a `SmallTask`, which
+    was queued in a raw form so that it could share a message with its neighbours. Here it gets
+    a message of its own.
+    """
     if not isinstance(unsent, SmallTask):
         return unsent
     if isinstance(unsent.data, SharedBuffer):
@@ -139,7 +157,11 @@ def as_message(unsent: Unsent) -> Item:
 
 
 def numbers_in(unsent: Unsent) -> range:
-    """Return the numbers of the tasks that an entry submits."""
+    """Return the numbers of the tasks that one entry of the client's send queue submits.
+
+    The range is empty for other messages, such as a request. From this, the client can tell
+    which tasks have not reached the controller yet.
+    """
     if isinstance(unsent, SmallTask):
         return range(unsent.submission.first_number, unsent.submission.first_number + 1)
     match message := unsent[0]:
@@ -213,8 +235,8 @@ def _follows(data: bytes | SharedBuffer, before: bytes | SharedBuffer) -> bool:
 def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
     """Remove the messages of the types `kinds` from the send queue, and return them.
 
-    With this, urgent ones can overtake submissions that wait for room, for example. The others
-    stay in order.
+    With this, an urgent request can overtake tasks that wait until the controller accepts more,
+    for example. The other messages stay in `waiting`, in their order.
     """
     found: list[Item] = []
     staying: list[Unsent] = []
@@ -229,9 +251,10 @@ def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[It
 
 
 def _merged(tasks: Sequence[SmallTask], alike_count: int) -> Item:
-    """Return the message that sends tasks with consecutive numbers and the same function.
+    """Combine queued tasks into one message for a map, which is cheaper than one for each.
 
-    The last `alike_count` of them have the same options.
+    The tasks have consecutive numbers and the same function. The last `alike_count` of them
+    have the same options. If all do, the message has these options only once.
     """
     items: Any = [task.data for task in tasks]
     if isinstance(head := items[0], SharedBuffer):

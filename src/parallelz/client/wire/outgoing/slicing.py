@@ -51,11 +51,20 @@ Take = Callable[[Iterable[Call]], list[Call]]
 
 
 class Arriving(chain[object]):
-    """Items that come as other tasks finish; a map submits them without waiting for all."""
+    """An iterator over the results of unfinished tasks, as the input of another map.
+
+    This type only marks the input. A map normally reads many items before it sends any. Here
+    each read may wait for a task, so the map submits each item as soon as it has it.
+    """
 
 
 def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]:
-    """Return the call for each item of a map, without reading the sequences yet."""
+    """Return the call for each item of a map, without reading the sequences yet.
+
+    Each call is ``(kind, args, {})``, where `args` has one item of each sequence, as in `zip`.
+    `kind` says how engines call the function, such as with their namespace as the first
+    argument.
+    """
     kwargs: dict[str, object] = {}
     return zip(repeat(kind), zip(*sequences, strict=False), repeat(kwargs))
 
@@ -81,7 +90,11 @@ def calls_as_read(kind: int, calls: Iterable[Call]) -> list[Call]:
 
 
 def known_count(sequences: Sequence[Any]) -> int:
-    """Return how many items a map has; 0 if that is unknown, as for a generator."""
+    """Return how many items a map has; 0 if that is unknown, as for a generator.
+
+    That is the length of the shortest of its input `sequences`. Nothing is read from them, so
+    the count is available before the map starts, as for a progress bar.
+    """
     try:
         return min(map(len, sequences), default=0)
     except (TypeError, OverflowError):
@@ -112,7 +125,12 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
 
 
 def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
-    """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
+    """Pack a map's numeric arguments into one block of bytes, which is faster than pickling.
+
+    `columns` has one sequence for each argument of the function. Each must hold numbers of one
+    type, or a single column may hold tuples of numbers. Otherwise, or if an integer is too
+    large, return None; the caller then pickles the items.
+    """
     if len(columns) == 1 and type(columns[0][0]) is tuple:
         return _rows_of(columns[0])
     codes = [CODES.get(type(column[0])) for column in columns]
@@ -128,7 +146,12 @@ def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
 
 
 def _rows_of(rows: Sequence[Any]) -> Numbers | None:
-    """Return calls whose arguments are tuples with the same types of numbers, or None."""
+    """Pack the items of a map that are tuples of numbers into one block of bytes.
+
+    That is much faster than pickling each, as for ``[(1, 0.5), (2, 0.7)]``. Return None unless
+    all tuples have the same length and the same types, and all integers fit. The caller then
+    pickles them.
+    """
     if not (codes := codes_of(rows[0])) or not _have_type(tuple, rows, len(rows)):
         return None
     cells = (map(operator.itemgetter(place), rows) for place in range(len(codes)))
@@ -187,7 +210,11 @@ class Slicer:
         self.classes: Classes = {}
 
     def read(self) -> bool:
-        """Read the map's next calls into `calls` if it is empty; return whether it has any."""
+        """Read the map's next calls into `calls` if it is empty; return whether it has any.
+
+        False means that the map's input is used up. Only a limited number of calls is read at a
+        time, so engines can start on the first items before a long input has been read.
+        """
         if not self.calls:
             self.calls = self._take(islice(self._unread, self._count))
         return bool(self.calls)
@@ -310,10 +337,12 @@ class OpenMap:
 
     @contextlib.contextmanager
     def growing(self, waiting: deque[Unsent]) -> Iterator[deque[Unsent]]:
-        """Yield the queue into which a block puts the map's messages, so they reach `waiting`.
+        """Yield a queue for the messages of tasks that a ``with`` block adds to this map.
 
-        Without the GIL, they are held back until the block ends, because the map must not grow
-        while answers can arrive.
+        `waiting` is the client's send queue, and normally that is what the block gets. On a
+        Python without the GIL, the messages reach it only when the block ends. Otherwise a
+        result could arrive while the map grows, and two threads would change its count of
+        unfinished tasks at once.
         """
         held: deque[Unsent] = deque()
         try:

@@ -17,6 +17,10 @@ def outdated_versions() -> dict[str, str]:
 
     The keys are the names of the distributions, and the values are the versions that this
     program still runs.
+
+    After a ``pip install -U`` in a running notebook, for example, new engines import the new
+    version while this program keeps the old one. The user must be warned of that, although the
+    installed packages agree.
     """
     modules = {
         name: vars(module)

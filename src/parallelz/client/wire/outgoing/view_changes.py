@@ -55,9 +55,11 @@ class ViewChanges(ModuleChanges):
         self._left_behind: set[str] = set()
 
     def has_any(self) -> bool:
-        """Return whether a patch is needed, because the program has changed one of its modules.
+        """Return whether the program has changed one of its modules, as by ``config.N = 5``.
 
-        A change that was undone since counts, too, if another module was imported in between.
+        Engines import these modules themselves, so a map must then bring them a *patch* with
+        the changes. Otherwise it can skip that work. A change that was undone since counts,
+        too, if another module was imported in between.
         """
         compared, baseline = self._snapshots.values(), ViewChanges._unchanged
         if baseline and self._is_quick:

@@ -13,10 +13,12 @@ from parallelz.protocol.held import ValueBytes, first_marker, marker_in
 
 
 class HeldResult(Sequence[Buffer]):
-    """A large result whose data may still be on other hosts, which keep it while this lives.
+    """A large result whose data has stayed on an engine's host, and can be downloaded.
 
-    It takes the place of the buffers in an `Answer`. Its items are markers, which are
-    placeholders for the real buffers.
+    So a result that only other tasks need does not have to travel to the client. The hosts keep
+    the data as long as this object lives. It takes the place of the buffers in an `Answer`, the
+    record of a finished task. Its items are *markers*, which are placeholders for the real
+    buffers.
 
     Attributes
     ----------
@@ -55,13 +57,20 @@ class HeldResult(Sequence[Buffer]):
         return self.buffers[index]
 
     def refer_to(self, data: bytes, buffers: Sequence[Buffer]) -> None:
-        """Make this object stand for another pickled result, as after its task ran again."""
+        """Set the pickle and the placeholder buffers of the remote result that this stands for.
+
+        If a result is lost and its task runs again, this points the same object to the new
+        result, so the user's `AsyncResult` still works. An earlier loss is forgotten.
+        """
         marker = first_marker(buffers)
         self.data, self.buffers, self.loss = data, [*buffers], ""
         self.key, self.nbytes = ("", 0) if marker is None else marker[:2]
 
     def take(self, block: memoryview) -> None:
-        """Store the result's data, which has been copied here from another host."""
+        """Store the downloaded data of a large result that had stayed on an engine's host.
+
+        `block` has the bytes of all its buffers. The result can then be read without waiting.
+        """
         self.bytes = ValueBytes([block])
 
     @property
@@ -73,7 +82,10 @@ class HeldResult(Sequence[Buffer]):
         return self.bytes is not None or bool(self.loss) or not self.key
 
     def payload(self) -> tuple[bytes, Sequence[Buffer]]:
-        """Return the data and the real buffers; wait for them if necessary.
+        """Return the result's pickle and its buffers, ready to be unpickled.
+
+        The buffers of this large result have stayed on an engine's host. If they are not here
+        yet, this downloads them, and waits for that.
 
         Raises
         ------

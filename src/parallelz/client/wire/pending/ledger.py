@@ -69,11 +69,20 @@ class AwaitedTasks(Mapping[int, Submission]):
         return heapq.merge(self.singles.copy(), of_maps)
 
     def submissions(self) -> list[Submission]:
-        """Return the submissions that have unfinished tasks, in order."""
+        """Return the submissions that have unfinished tasks, the oldest first.
+
+        A submission is one call or map, and appears once however many tasks it has. After a
+        restart of the controller, the client finds in them the functions that it must send
+        again.
+        """
         return sorted({*self.singles.copy().values(), *self._maps}, key=_first_number)
 
     def map_of(self, number: int) -> Submission | None:
-        """Return the map in which the task with this number is unfinished."""
+        """Return the submitted map that has the task with this number, if that is unfinished.
+
+        Otherwise return None. An arriving result finds its map this way. The tasks of maps have
+        no entries of their own, so this searches the maps by their first task numbers.
+        """
         maps = self._maps
         while maps:
             place = bisect_right(maps, number, key=_first_number)
@@ -86,7 +95,11 @@ class AwaitedTasks(Mapping[int, Submission]):
         return None
 
     def add_to_map(self, submission: Submission, count: int) -> None:
-        """Give the latest map, which may be a new one, `count` more tasks."""
+        """Record `count` more unfinished tasks for a map that is still being submitted.
+
+        A map is sent in parts, so it grows with each part. `submission` must be the latest map.
+        With its first tasks, it joins the maps in which arriving results are looked up.
+        """
         is_new = not submission.count
         self._added_count += count
         submission.extend(count)
@@ -94,7 +107,11 @@ class AwaitedTasks(Mapping[int, Submission]):
             self._maps.append(submission)
 
     def end_in_map(self, submission: Submission, count: int) -> None:
-        """Count `count` tasks of a map as ended, and stop awaiting the map if none is left."""
+        """Count `count` tasks of a map as ended, and stop awaiting the map if none is left.
+
+        Call this after their results were stored in the map's `submission`. It keeps the
+        client's total of unfinished tasks right, on which the limit `max_outstanding` depends.
+        """
         if count:
             self._ended_count += count
         if not submission.pending_count:
@@ -103,7 +120,10 @@ class AwaitedTasks(Mapping[int, Submission]):
 
 
 class Ledger:
-    """Everything that a client awaits and knows about its cluster.
+    """A client's record of its unfinished tasks, its open requests and the cluster's engines.
+
+    The thread that receives messages stores results, replies and news of engines here. The
+    user's threads read it to learn whether what they wait for has arrived.
 
     Attributes
     ----------
@@ -141,7 +161,11 @@ class Ledger:
     # -- by threads that submit ------------------------------------------------------------
 
     def expect(self, submission: Submission) -> None:
-        """Expect answers to a submission. The caller must hold the connection's lock."""
+        """Record a submission's tasks as unfinished, so that their results are stored in it.
+
+        Call this before the tasks are sent, because the result of an unknown task is dropped.
+        The caller must hold the connection's lock.
+        """
         first = submission.first_number
         if submission.several is None:
             self.awaited.singles[first] = submission
@@ -153,25 +177,39 @@ class Ledger:
             self.sweep()
 
     def sweep(self) -> None:
-        """Forget submissions whose results nobody holds. Any thread may call this."""
+        """Remove the entries of submissions whose results the program has dropped.
+
+        The client finds its tasks by id through weak references. Dead ones would pile up in a
+        program that submits millions of tasks. Any thread may call this.
+        """
         known = self.remembered.copy()  # atomically, because other threads submit
         for number in [number for number, ref in known.items() if ref() is None]:
             self.remembered.pop(number, None)
         self.sweep_count = 2 * len(self.remembered) + REMEMBERED_SLACK
 
     def borrow(self, submission: Submission, index: int = 0) -> None:
-        """Let other tasks take a task's result as an argument, for as long as it is alive.
+        """Remember a task whose result is an argument of another, so the client can provide it.
 
-        This works even if the result was purged, or belongs to another client.
+        The controller may later ask for that result by its id, and `find_input` then finds it,
+        even if it was purged or belongs to another client. The task is the one at `index` in
+        `submission`. This does not keep the submission alive.
         """
         self._borrowed[submission.task_id(index)] = submission
 
     def forget(self, submission: Submission) -> None:
-        """Forget a finished submission. Results that users hold are not affected."""
+        """Forget a finished submission that the user has purged.
+
+        Its tasks can then not be looked up by id in this client, as in `Client.results`. An
+        `AsyncResult` that the user holds still has its values.
+        """
         self.remembered.pop(submission.first_number, None)
 
     def find(self, task_id: TaskId) -> tuple[Submission, int] | None:
-        """Find a task of this client that is unfinished or whose result is still held."""
+        """Look up a task by its id; return its submission and its index in that submission.
+
+        With these, the caller can read the task's state and result. Return None if the task
+        belongs to another client, or if it has finished and the program has dropped its result.
+        """
         session_id, number = parse_task_id(task_id) or ("", 0)
         if session_id != self.session_id:
             return None
@@ -189,25 +227,42 @@ class Ledger:
         return None if submission.is_freed(index) else (submission, index)
 
     def find_input(self, task_id: TaskId) -> tuple[Submission, int] | None:
-        """Find a task whose result another task needs."""
+        """Look up a task whose result the controller wants as an argument of another task.
+
+        Return its submission and its index there, or None if this client does not hold it.
+        Unlike `find`, this also finds purged results and those of other clients, if `borrow`
+        has recorded them.
+        """
         if (borrowed := self._borrowed.get(task_id)) is None:
             return self.find(task_id)
         index = number_of(task_id) - borrowed.first_number
         return None if borrowed.is_freed(index) else (borrowed, index)
 
     def outstanding(self) -> set[TaskId]:
-        """Return the ids of all unfinished tasks."""
+        """Return the ids of the tasks that this client has submitted and that have not ended.
+
+        Users see this set as `Client.outstanding`. It is a snapshot, and needs no request to
+        the controller.
+        """
         return {task_id_of(self.session_id, number) for number in list(self.awaited)}
 
     def live(self) -> list[Submission]:
-        """Return the submissions whose results are still held, in order."""
+        """Return the submitted calls and maps that are still in memory, the oldest first.
+
+        These are the unfinished ones, and those whose results the program still refers to,
+        unless they were purged. `Client.results` lists their tasks, for example.
+        """
         submissions = [ref() for ref in list(self.remembered.values())]
         return [submission for submission in submissions if submission is not None]
 
     # -- for the thread that receives messages ----------------------------------------------
 
     def handle(self, message: ToClient, buffers: Sequence[Buffer]) -> None:
-        """Handle a reply, or an engine that joined or left."""
+        """Record a reply from the controller, or its news that an engine has joined or left.
+
+        A reply is kept for the thread that has asked, and dropped if nobody will read it. The
+        news keeps the client's list of engines current. Other messages are ignored.
+        """
         match message:
             case Reply():
                 was_wanted = self.wanted_replies.pop(message.request_id, None) is not None
@@ -238,14 +293,23 @@ class Ledger:
         self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
 
     def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
-        """Store the result or error of a finished task, if the client is waiting for it."""
+        """Store the result or error of a finished task, if the client is waiting for it.
+
+        It goes, still pickled, into the task's `Submission`, where the user's `AsyncResult`
+        finds it. `buffers` has the result's binary data. A task that has raised an error is
+        also remembered as the latest failure, for the debugger.
+        """
         number = int(ended.task_id[self._prefix_length :])
         is_awaited = self._take(number, Answer.of(ended, buffers, time.time()))
         if is_awaited and ended.status == "error":
             self.last_failure = (ended.task_id, ended.engine_id)
 
     def _take(self, number: int, answer: Answer) -> bool:
-        """Store the answer of a task; return whether it was awaited."""
+        """Store a task's result or error in its submission, and mark the task as finished.
+
+        `number` is the task's number in this client. Return False, and drop the answer, if no
+        such task is unfinished, as when an answer arrives twice.
+        """
         single = self.awaited.singles.pop(number, None)
         submission = single or self.awaited.map_of(number)
         if submission is None:
@@ -256,7 +320,12 @@ class Ledger:
         return True
 
     def end_batch(self, ended: BatchEnded, frames: Sequence[Buffer] = ()) -> None:
-        """Store the results of several finished tasks from one message, if they are awaited."""
+        """Store the results of several finished tasks from one message, if they are awaited.
+
+        Engines report short tasks together, because that is cheaper. Consecutive results of a
+        map are stored in one step, and stay pickled until the user reads them. The message may
+        instead say that its tasks were aborted. `frames` has its binary data.
+        """
         now_s = time.time()
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
         if ended.status == "aborted":
@@ -312,7 +381,11 @@ class Ledger:
             self.end(TaskEnded(task_id, "lost", EngineId(-1), error=error), ())
 
     def show(self, message: LiveOutput) -> None:
-        """Store new output of a task, if it is awaited."""
+        """Store the output that a running task has just sent, such as printed text.
+
+        So the user can see it before the task ends. Nothing is printed here. Output of a task
+        that has already ended is dropped.
+        """
         number = int(message.task_id[self._prefix_length :])
         submission = self.awaited.get(number)
         if submission is not None:
@@ -328,7 +401,12 @@ class Ledger:
         self._shown_ids = {each: EngineId(number) for number, each in enumerate(self.engines)}
 
     def shown_id(self, engine_id: EngineId) -> EngineId:
-        """Return the number by which errors name an engine."""
+        """Return the number under which error messages show an engine to the user.
+
+        That is normally its id. After `number_from_0`, workers that the user never addresses
+        are counted from 0 instead, so two workers appear as 0 and 1 even if their ids are 8 and
+        9.
+        """
         return self._shown_ids.get(engine_id, engine_id)
 
     def _join(self, engine: EngineInfo) -> None:
@@ -350,7 +428,12 @@ class Ledger:
 
 
 def _pending_count(submission: Submission, numbers: Sequence[int]) -> int:
-    """Return how many task numbers at the start are consecutive and still unfinished."""
+    """Return how many task numbers at the start are consecutive and still unfinished.
+
+    `numbers` are the tasks whose results have arrived in one message, and `submission` is the
+    map of the first one. Such a run is stored in one step, which is faster than task by task,
+    and overwrites no earlier result.
+    """
     assert submission.several is not None
     count, first = len(numbers), numbers[0]
     if not isinstance(numbers, range):
