@@ -52,7 +52,12 @@ PAYLOAD_KEYS = ("payload", "payload_frames")
 
 
 def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
-    """Submit recorded tasks again, all or none; see `Client.resubmit`."""
+    """Run tasks from the history again as new tasks, and return their `AsyncResult`.
+
+    This implements `Client.resubmit`. `jobs` names the tasks; None means the latest one. Their
+    functions, arguments and options come from the history, so this client need not have them.
+    If any of that is missing, raise `NotRecorded` and submit none of the tasks.
+    """
     chosen = -1 if jobs is None else jobs
     task_ids = ids_of(connection, chosen)
     records = records_of(connection, task_ids, TASK_KEYS)
@@ -158,7 +163,12 @@ def _payloads_of(
 
 
 def _pages(records: dict[TaskId, Record]) -> Iterator[list[TaskId]]:
-    """Yield task ids in groups whose pickled arguments fit into one reply of the history."""
+    """Yield task ids in groups whose pickled arguments fit into one reply of the history.
+
+    `records` has the history's record of each task to resubmit, with the size of its arguments.
+    The arguments are then fetched with one request for each group, so that no reply gets too
+    large.
+    """
     page: list[TaskId] = []
     nbytes = 0
     for task_id, record in records.items():

@@ -16,7 +16,10 @@ from parallelz.store.rows import PENDING, Row
 
 
 class RemoteHistory:
-    """Queries the tasks of a running cluster.
+    """Reads a running cluster's history of tasks over the client's connection.
+
+    It asks the recorder, the process that writes the history. So reports and the dashboard also
+    work where they cannot open the database file, as on another host.
 
     Every method raises `RemoteError` if the cluster has no history, or its database fails.
     """
@@ -29,7 +32,11 @@ class RemoteHistory:
         return [RecordedRun(*row) for row in ask_recorder(self._connection, "runs", {})]
 
     def engine_changes(self, run: int | None = None) -> list[EngineChange]:
-        """Return when the engines of a run joined or left; None: of all runs."""
+        """Return the recorded times at which engines joined or left the cluster.
+
+        Reports need them to know how long each engine was available. `run` is the number of one
+        life of the cluster, from start to stop; None means all runs.
+        """
         rows = ask_recorder(self._connection, "engine_changes", {"run": run})
         return [EngineChange(*row) for row in rows]
 
@@ -42,7 +49,11 @@ class RemoteHistory:
         limit: int | None = None,
         run: int | None = None,
     ) -> list[Record]:
-        """Return the records of the tasks that match; see `Store.query`.
+        """Ask the cluster's history for the records of the tasks that match the filter `query`.
+
+        Each record is a dict with the fields in `keys`. `order` names the fields to sort by,
+        and `limit` is the most records to return; see `Store.query`. A run is one life of the
+        cluster, from start to stop.
 
         Parameters
         ----------
@@ -83,7 +94,12 @@ class RemoteEndedTasks:
         self._seen: set[object] = set()  # the ids of those that arrived then
 
     def read(self) -> list[Row]:
-        """Return the tasks that have ended since the last call, the first one first."""
+        """Return the tasks that have ended since the last call, as rows, the oldest first.
+
+        The dashboard polls this to extend its view of finished tasks. Each row has the chosen
+        columns, and a call returns at most `count_max` rows. The first call returns the latest
+        tasks, and sets `has_skipped` if there were more.
+        """
         found = self._history.query(
             {"status": {"$ne": PENDING}, "received": {"$gte": self._last_s}},
             [*self._columns, "received"],

@@ -81,7 +81,10 @@ def write_report(
 def report_about(
     run: PastRun, engines: Iterable[EngineInfo] = (), *, is_own: bool = False
 ) -> str:
-    """Return the report about a run.
+    """Return a self-contained HTML page about how the tasks of a past run performed.
+
+    It shows a timeline, what made the run slow, the failures, and statistics for each function
+    and engine. The user can save it or send it to a colleague.
 
     Parameters
     ----------
@@ -166,7 +169,11 @@ def _picture(run: PastRun) -> str:
 
 
 def _ticks(span_s: float) -> list[tuple[float, str]]:
-    """Return round times for an axis of this length, and their labels."""
+    """Return the tick marks for the time axis of a report's timeline, `span_s` seconds long.
+
+    Each is its offset in seconds and its label, such as ``(120, "2 min")``. The step is a round
+    number, chosen to give at most eight ticks.
+    """
     if span_s <= 0:
         return []
     least_s = span_s / TICKS_COUNT_MAX
@@ -256,7 +263,12 @@ def _engine_rows(run: PastRun) -> list[dict[str, object]]:
 def _version_rows(
     engines: Iterable[EngineInfo], *, is_own: bool
 ) -> Iterable[dict[str, object]]:
-    """Yield the versions of what this process uses, and of Python on the engines."""
+    """Yield the rows of a report's "Versions" table, which says what software was used.
+
+    They name this machine, its versions of parallelz and Python, and the Python versions of the
+    `engines`. `is_own` says that this process submitted the tasks, so its imported packages are
+    listed too.
+    """
     pythons = sorted({engine.peer.python for engine in engines if engine.peer.python})
     machine = f"{platform.platform()}, {counted(os.cpu_count() or 1, 'core')}"
     yield {"what": "machine of the client", "version": machine}
@@ -279,7 +291,11 @@ def _loaded_packages() -> str:
 
 
 def _is_package(name: str, module: object) -> bool:
-    """Return whether a module is public, at the top level, and from an installed package."""
+    """Return whether a module is public, at the top level, and from an installed package.
+
+    A report lists the versions of such modules. This leaves out the standard library,
+    submodules and the user's own scripts.
+    """
     if "." in name or name.startswith("_"):
         return False
     return "-packages" in str(getattr(module, "__spec__", None))  # which shows its folder
@@ -294,13 +310,21 @@ def _table(rows: Iterable[Mapping[str, object]]) -> str:
 
 
 def busy_share(run: PastRun) -> float:
-    """Return which share of their time in the cluster the engines ran tasks."""
+    """Return the fraction, from 0 to 1, of the engines' time that they spent running tasks.
+
+    Each engine counts only while it was in the cluster during `run`. The report shows this as
+    the utilization; a low value means that the engines were not the bottleneck.
+    """
     whole_s = sum(each.within_s(run.start_s, run.end_s) for each in run.engines.values())
     return min(sum(map(_ran_s, run.tasks)) / whole_s, 1.0) if whole_s else 0.0
 
 
 def findings(run: PastRun) -> Iterator[str]:
-    """Yield a sentence for each thing that made a run with tasks longer than necessary."""
+    """Yield sentences for a performance report that say why a run took longer than necessary.
+
+    They point out very short tasks, engines that were idle at the end, slow transfers of large
+    data, and time spent in failed tasks, mostly with advice. `run` must have at least one task.
+    """
     span_s, run_s = run.end_s - run.start_s, sum(map(_ran_s, run.tasks))
     mean_s = run_s / len(run.tasks)
     is_busy = busy_share(run) >= BUSY_MIN

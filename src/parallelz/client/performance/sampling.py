@@ -37,14 +37,23 @@ class Moment(NamedTuple):
 
 
 class Rates(NamedTuple):
-    """Rates per second; None if they are unknown, because the controller was restarted."""
+    """How many tasks ended per second between two samples of a cluster, for monitoring.
+
+    `tasks` is the rate of the whole cluster, and `by_engine` that of each engine. They are None
+    and empty if there is no earlier sample, or if the controller was restarted in between.
+    """
 
     tasks: float | None
     by_engine: Mapping[EngineId, float]
 
 
 def rates_of(before: Moment | None, now: Moment) -> Rates:
-    """Return the number of ended tasks per second between two samples."""
+    """Return how many tasks ended per second between two samples, in total and by engine.
+
+    Monitors show this as the cluster's throughput. The rates are unknown if there is no sample
+    `before`, or if the controller was restarted in between, because its counters are then not
+    comparable.
+    """
     if (
         before is None
         or before.at_s >= now.at_s
@@ -82,11 +91,20 @@ class Sampler:
 
     @property
     def silent_s(self) -> float:
-        """For how long the controller has not answered; 0 if it has."""
+        """The seconds since the controller stopped answering polls; 0 if it answered the last.
+
+        Monitors use it to tell the user that the controller is out of reach, and that the
+        figures on display are old.
+        """
         return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
 
     def sample(self, timeout_s: float) -> Moment | None:
-        """Ask the controller for its state; return None if it does not answer in time."""
+        """Take a new sample of the cluster's tasks, engines and resource use, and return it.
+
+        Monitors call this periodically. The sample becomes `now`, and the previous one
+        `before`. If the controller does not answer within `timeout_s`, return None and keep the
+        old samples.
+        """
         asked_s = time.monotonic()
         overview = self._poller.poll(timeout_s)
         if overview is None:
@@ -98,7 +116,11 @@ class Sampler:
         return self.now
 
     def _usage(self, overview: Overview) -> dict[EngineId, Usage]:
-        """Return the usage of engines: measured on this host, and as reported for others."""
+        """Return the CPU and memory use of each engine, for a sample that monitors show.
+
+        Engines on this host are measured directly, which gives current figures. For the others,
+        use what the controller reports in `overview`.
+        """
         local = {e.pid: e.engine_id for e in overview.engines if e.host_id == self._host_id}
         found = dict(overview.usage)
         for pid, (cpu, memory) in self._meter.measure(set(local)).items():
@@ -108,7 +130,12 @@ class Sampler:
 
 
 def as_dict(before: Moment | None, now: Moment) -> dict[str, Any]:
-    """Return the overview with rates, and each engine with its usage, ready for JSON."""
+    """Return the cluster's state in the sample `now` as a dict that can be written as JSON.
+
+    It has the controller's overview of tasks and engines, each engine's CPU and memory use, and
+    the tasks per second since the sample `before`. The dashboard and the JSON output of
+    ``ipclusterz top`` show it.
+    """
     rates = rates_of(before, now)
     engines = [
         {
@@ -122,7 +149,12 @@ def as_dict(before: Moment | None, now: Moment) -> dict[str, Any]:
 
 
 def memory_by_role(overview: Overview, usage: Mapping[EngineId, Usage]) -> dict[str, int]:
-    """Return the memory of engines, controller and recorder in bytes, as far as it is known."""
+    """Return the bytes of memory used by all engines, the controller and the recorder.
+
+    The keys are "engine", "controller" and "recorder" (the process that writes the history).
+    They become Prometheus metrics. The last two are measured locally by process id, and are
+    missing if this host has no such process.
+    """
     found = {"engine": sum(each.memory_bytes or 0 for each in usage.values())}
     with contextlib.suppress(psutil.Error):  # the controller may be on another host
         controller = psutil.Process(overview.controller_pid)

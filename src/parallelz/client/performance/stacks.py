@@ -25,7 +25,9 @@ SILENT = "neither the engine nor its supervisor answers; is its host out of reac
 
 
 class EngineStacks(NamedTuple):
-    """What one engine is doing.
+    """A snapshot of what one engine is doing, as an entry of what `Client.stacks` returns.
+
+    It shows you where a slow or stuck task is, without stopping the task.
 
     Attributes
     ----------
@@ -39,12 +41,20 @@ class EngineStacks(NamedTuple):
     stacks: Stacks
 
     def lines(self) -> list[str]:
-        """Return the stacks as text, like a traceback."""
+        """Return the lines of text that show where this engine's task is, like a traceback.
+
+        They name the file, line and function of each call, so you can see where a slow task is
+        stuck.
+        """
         return stack_lines(self.stacks)
 
 
 def stack_lines(stacks: Stacks) -> list[str]:
-    """Return the stacks of the threads of one process as text, like a traceback."""
+    """Format the call stacks of a worker's threads as lines of text, like a traceback.
+
+    They show the user where a slow or stuck task is. Threads with the same stack are listed
+    once. A remark, such as why the stack could not be read, comes first.
+    """
     by_calls: dict[tuple[int, ...], list[Stack]] = {}
     for stack in sorted(stacks.stacks, key=lambda each: bool(each.thread)):
         by_calls.setdefault(tuple(stack.frames), []).append(stack)
@@ -65,7 +75,10 @@ def stack_lines(stacks: Stacks) -> list[str]:
 
 
 class StacksNow(list[EngineStacks]):
-    """What engines are doing, as a list that is printed as text.
+    """The list that `Client.stacks` returns: each engine's current task and its call stack.
+
+    Print it to see where slow or stuck tasks are, in the form of tracebacks. Engines that are
+    at the same line are printed together.
 
     Engines that are at the same line are printed together.
     """
@@ -94,7 +107,11 @@ def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
 
 
 def _heading(loads: Sequence[EngineLoad]) -> str:
-    """Return the heading of a stack: its engines, and how long their tasks have run."""
+    """Return the line above a printed call stack, such as "engines 0-3 are running f for 5 s:".
+
+    `loads` has the state and current task of each engine that shares this stack. For engines
+    without a task, the line gives their state instead.
+    """
     first = loads[0]
     spans = dict.fromkeys(map(span_text, sorted(load.for_s for load in loads)))
     span = " to ".join([*spans][:: max(len(spans) - 1, 1)])
@@ -161,7 +178,12 @@ def request_stacks(
 
 
 def _stacks_in(request: Request) -> Stacks:
-    """Return the answer, or a remark why there is none. Cells are named as in tracebacks."""
+    """Return the call stacks with which an engine has answered `request`.
+
+    If it has not answered, or with an error, return no stacks but a remark that says why, so
+    the other engines can still be shown. Frames in notebook cells get the names that they have
+    in tracebacks.
+    """
     if not request.is_answered():
         return Stacks([], [], remark=SILENT)
     try:

@@ -237,7 +237,11 @@ class AsyncResult(Future[R]):
         return self._is_done()
 
     def _is_done(self) -> bool:
-        """Return whether all tasks have ended, as far as this client knows without a query."""
+        """Return whether all tasks have ended, as far as this client knows without a query.
+
+        It never asks the database, as `ready` does for the tasks of other clients. So it is
+        cheap enough to be the condition of a wait.
+        """
         if self._submission is not None:
             return not self._submission.pending_count
         return all(submission.has_ended(index) for submission, index in self._places)
@@ -247,16 +251,27 @@ class AsyncResult(Future[R]):
         return self.ready()
 
     def running(self) -> bool:
-        """Return whether a task has not ended yet."""
+        """Return whether any task has not ended yet, even if it is still queued.
+
+        This is the opposite of `ready`, under the name that `concurrent.futures.Future` uses.
+        """
         return not self.ready()
 
     @property
     def progress(self) -> int:
-        """How many results have arrived."""
+        """How many of the tasks, or items of a map, have ended so far, also with an error.
+
+        This does not wait, so you can poll it and compare it with ``len(result)`` to show
+        progress.
+        """
         return self._done_count()
 
     def _done_count(self) -> int:
-        """Return how many tasks have ended, as far as this client knows without a query."""
+        """Return how many tasks have ended, as far as this client knows without a query.
+
+        `progress` and the result's ``repr`` show this number. A map counts the items of those
+        tasks instead.
+        """
         if self._submission is not None:
             return self._submission.count - self._submission.pending_count
         return sum(submission.has_ended(index) for submission, index in self._places)
@@ -321,7 +336,12 @@ class AsyncResult(Future[R]):
             return self._wait_until(has_come, timeout_s)
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait until `is_done` returns True; return whether it did in time."""
+        """Block until `is_done` returns True; return False if `timeout_s` passes first.
+
+        Waiting here also keeps this thread's progress display updated. Without a time limit, it
+        opens the debugger of a task that stops at a breakpoint. After Ctrl-C, a note on the
+        interrupt tells the user that the tasks continue.
+        """
         try:
             if self._display is not None and self._display[0] == threading.get_ident():
                 return self._display[1].wait(is_done, timeout_s)
@@ -603,7 +623,11 @@ class AsyncResult(Future[R]):
 
     @property
     def result_dict(self) -> dict[int, ResultValue]:
-        """The results by engine id; see `get_dict`."""
+        """A dict from the id of each engine to its result, such as ``{0: 1024, 1: 1024}``.
+
+        Use it to see which engine returned what. It is short for ``get_dict()``, so it waits
+        for the tasks.
+        """
         return self.get_dict()
 
     def _raise_first(self, return_when: ReturnWhen, timeout: float | None) -> None:
@@ -618,21 +642,36 @@ class AsyncResult(Future[R]):
             self._value_or_raise(index)
 
     def _error_so_far(self) -> Exception | None:
-        """Return the error of the tasks that have failed; None if none has."""
+        """Return one exception for the tasks that have failed so far; None if none has.
+
+        This does not wait for the other tasks. A call on MPI ranks needs that, because the
+        other ranks may wait forever for the one that has failed.
+        """
         values = [self._value(n) for n, place in self._notable_places() if has_failed(place)]
         failures = [value for value in values if isinstance(value, Failed)]
         return self._error_of(failures, len(self)) if failures else None
 
     def _first_failure(self) -> int | None:
-        """Return the number of the first task that has failed; None if none has."""
+        """Return the lowest index of a task that has failed so far; None if none has.
+
+        With ``return_when=FIRST_EXCEPTION``, `get` raises this task's error without waiting for
+        the other tasks.
+        """
         return next((n for n, place in self._notable_places() if has_failed(place)), None)
 
     def _names(self) -> str:
-        """Return the names of the functions that were called."""
+        """Return the names of the tasks' functions as one string, such as ``"load, fit"``.
+
+        It labels the progress bar, and says in error messages which call has failed.
+        """
         return function_names(self._places) if self._submission is None else self._name
 
     def _value(self, number: int) -> object:
-        """Return the value of a task that has ended, or `Failed`; always the same object."""
+        """Return the value of the ended task at index `number`, or a `Failed` with its error.
+
+        The value is unpickled at the first call and then cached, so every read gives the user
+        the same object. The error of a map gets notes that say which items failed.
+        """
         if self._values is None:
             self._values = {}
         value = self._values.get(number, _UNREAD)
@@ -661,7 +700,11 @@ class AsyncResult(Future[R]):
         return self._slices
 
     def _value_or_raise(self, number: int) -> object:
-        """Wait for a task; return its value or raise its error."""
+        """Wait for the task at index `number`; return its value or raise its error.
+
+        Iteration uses this to deliver each result as soon as it is there, without waiting for
+        later tasks.
+        """
         submission, index = self._places[number]
         if submission.is_pending(index):
             self._wait_until(partial(submission.has_ended, index))
@@ -686,6 +729,9 @@ class AsyncResult(Future[R]):
 
     def __getitem__(self, key: int | slice | str) -> ResultValue:
         """Return a result by its index, or an entry of the metadata by its name.
+
+        For example, ``ar[0]`` is the value of the first task, and ``ar["stdout"]`` is the
+        printed text. Indexing never waits.
 
         An index raises TimeoutError until its own task has ended.
         """
@@ -827,7 +873,12 @@ class AsyncResult(Future[R]):
         return not self.ready() and cancel(self._connection, self._places, grace, self.ready)
 
     def cancel_soon(self) -> None:
-        """Cancel the tasks without waiting for the controller, and without ending engines."""
+        """Ask the controller to cancel the unfinished tasks, and return at once.
+
+        This is for cleaning up after Ctrl-C, when the user should not have to wait. Unlike
+        `cancel`, it never kills an engine whose task ignores the interrupt, so the engine keeps
+        its variables.
+        """
         cancel_soon(self._connection, self._places)
 
     def cancelled(self) -> bool:
@@ -838,7 +889,10 @@ class AsyncResult(Future[R]):
 
     @property
     def msg_ids(self) -> list[TaskId]:
-        """The ids of the tasks."""
+        """The ids of this result's tasks, as a list of strings.
+
+        Keep them to fetch the results later or from another client, with `Client.get_result`.
+        """
         if self._submission is not None:
             return self._submission.task_ids()
         return [submission.task_id(index) for submission, index in self._places]
@@ -863,7 +917,11 @@ class AsyncResult(Future[R]):
         return [metadata_of(ledger, submission, index) for submission, index in self._places]
 
     def _known(self, key: str) -> ResultValue:
-        """Return the metadata entry `key` of the task, or a list of them for several tasks."""
+        """Return the metadata entry `key` of the task, or a list of them for several tasks.
+
+        Properties such as `stdout` are read this way. It does not wait, so an entry has only
+        what has arrived so far.
+        """
         values = [metadata[key] for metadata in self._all_metadata()]
         return values[0] if self._is_single else values
 
@@ -893,12 +951,20 @@ class AsyncResult(Future[R]):
 
     @property
     def serial_time(self) -> float:
-        """Seconds that all tasks ran, added up. TimeoutError if one has not ended."""
+        """The running times of all tasks on their engines, added up, in seconds.
+
+        This is about how long one engine would have needed. Divide it by `wall_time` to get the
+        speedup. It raises TimeoutError if a task has not ended.
+        """
         return sum(answer.completed_s - answer.started_s for answer in self._answers())
 
     @property
     def wall_time(self) -> float:
-        """Seconds from the submission to the last result. TimeoutError if one is missing."""
+        """The seconds from the first submission until the last result arrived.
+
+        This is how long you had to wait. Divide `serial_time` by it to get the speedup. It
+        raises TimeoutError if a task has not ended.
+        """
         last_s = max((answer.received_s for answer in self._answers()), default=0.0)
         submitted = (submission.submitted_s for submission in self._submissions())
         return last_s - min(submitted, default=0.0)
@@ -915,7 +981,10 @@ class AsyncResult(Future[R]):
         start_key: Callable[[Sequence[datetime]], datetime] = min,
         end_key: Callable[[Sequence[datetime]], datetime] = max,
     ) -> float:
-        """Return the seconds between two times of the metadata.
+        """Return the seconds between two timestamps from the metadata of the tasks.
+
+        For example, ``ar.timedelta(ar.started, ar.completed)`` is how long the engines worked,
+        without the time in the queue before the first start.
 
         Of lists of times, `start_key` and `end_key` choose one each: the first start and the
         last end, unless you say otherwise.
@@ -926,9 +995,11 @@ class AsyncResult(Future[R]):
 
     @property
     def peak_memory(self) -> Shown:
-        """The most bytes that the engine and the task's programs used at once, or a list.
+        """The task's peak memory use in bytes, or a list of that for several tasks.
 
-        It is None until the task has ended, and if it took less than a quarter of a second.
+        It includes the engine's process and the programs that the task has started, and so
+        tells you how much memory such tasks need. It is None until the task has ended, and if
+        it took less than a quarter of a second.
         """
         return self._known("peak_memory")
 
@@ -955,7 +1026,11 @@ class AsyncResult(Future[R]):
 
     @property
     def outputs(self) -> Shown:
-        """What the task has displayed: a list of dicts with ``data`` and ``metadata``."""
+        """The figures, tables and other rich output that the task has displayed so far.
+
+        It is a list of dicts with ``data`` (the content by MIME type) and ``metadata``, or one
+        such list for each of several tasks. To see them rendered, call `display_outputs`.
+        """
         return self._known("outputs")
 
     @property
@@ -1033,7 +1108,11 @@ class AsyncResult(Future[R]):
         debug_first(self._connection, places)
 
     def _place_of(self, index: int) -> TaskRef:
-        """Return the task that the result at an index comes from."""
+        """Return the task that computes ``self[index]``, as its submission and index in that.
+
+        Indexing checks whether this task has ended, and `debug` opens its debugger. A map
+        overrides this, because several of its items may come from one task.
+        """
         return self._places[index]
 
     # -- sending ---------------------------------------------------------------------------
@@ -1050,13 +1129,19 @@ class AsyncResult(Future[R]):
         return is_safe and all(each.is_sent for each in self._submissions())
 
     def _has_arrived(self) -> bool:
-        """Return whether the controller has the tasks, and the history what has ended."""
+        """Return whether the controller has confirmed these tasks; if not, ask it to.
+
+        Confirmed tasks survive the exit of this client, and other clients can look them up. A
+        task that has ended is confirmed once the history has it. This does not wait.
+        """
         return have_arrived(self._connection, self._submissions())
 
     def wait_for_send(self, timeout: float | None = None) -> bool:
-        """Wait until `sent` is True; return whether it is.
+        """Wait until the tasks would survive the exit of this process; return whether they do.
 
-        Results that are here are in the history then, where other clients find them.
+        Call it before your program exits, or before you change an array that you passed as an
+        argument. It waits until `sent` is True. Results that have already arrived here are then
+        in the history too, where other clients find them.
 
         Parameters
         ----------
@@ -1113,7 +1198,11 @@ class AsyncResult(Future[R]):
 
     @classmethod
     def join(cls, *results: AsyncResult) -> AsyncResult:
-        """Return one result for all tasks of several results."""
+        """Combine several results into one `AsyncResult` that covers all their tasks.
+
+        You can then wait for them or cancel them with one call. Its `get` returns a list with
+        the value of each task, in the order of `results`. Nothing is submitted again.
+        """
         if not results:
             raise ValueError("join needs at least one result")
         places = [place for result in results for place in result._places]
@@ -1122,7 +1211,11 @@ class AsyncResult(Future[R]):
         return first._regrouped(places, is_single=False)
 
     def split(self) -> list[AsyncResult]:
-        """Return a result for each task. Each keeps only its own value alive."""
+        """Return a separate `AsyncResult` for each task of this result.
+
+        Use them to wait for, cancel or pass on single tasks, for example with
+        `concurrent.futures.as_completed`. Each keeps only its own value in memory.
+        """
         if self._submission is not None:
             self._holds = [Hold(self._submission, None)]
         return [self._regrouped([place], is_single=True) for place in self._places]
@@ -1135,7 +1228,11 @@ class AsyncResult(Future[R]):
 
     @property
     def _is_failure_expected(self) -> bool:
-        """Whether the caller has chosen how to handle failures, as by `return_exceptions`."""
+        """Whether the caller has chosen how to handle failures, as by `return_exceptions`.
+
+        If so, a blocking call prints no early line about the first failed task while the others
+        still run. This is always False here; a map's result overrides it.
+        """
         return False
 
     def _regrouped(self, places: list[TaskRef], *, is_single: bool) -> AsyncResult:
@@ -1150,15 +1247,27 @@ class AsyncResult(Future[R]):
         return values
 
     def _value_at(self, index: int) -> object:
-        """Return the item that an index refers to: a value, or `Failed`."""
+        """Return the value behind ``self[index]``, or a `Failed` with its task's error.
+
+        The task must have ended. Here each task has one value. A map overrides this to find the
+        item inside the chunk that contains it.
+        """
         return self._value(index)
 
     def _items_of(self, number: int) -> Iterable[ResultValue]:
-        """Return the values that the task at index `number` contributes to an iteration."""
+        """Return the values that ``async for`` yields for the task at index `number`.
+
+        Here that is the task's one value, and a failed task raises its error. A map overrides
+        this, because one of its tasks may compute a whole chunk of items.
+        """
         return (self._value_or_raise(number),)
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
-        """Return the exception to raise if some of `count` calls failed."""
+        """Return one `CompositeError` that has the errors of all failed calls.
+
+        A result of several tasks can raise only one exception, so this bundles the `failures`.
+        Its message says how many of the `count` calls have failed.
+        """
         message = failure_count(len(failures), count, self._names())
         return CompositeError(message, [failure.error for failure in failures])
 
@@ -1170,7 +1279,11 @@ class AsyncResult(Future[R]):
         return None
 
     def _detached(self) -> DetachedResult:
-        """Return the `DetachedResult`, with only ids and no values, that is pickled instead."""
+        """Return the `DetachedResult` that is pickled in place of this result.
+
+        It has the task ids, but no values and no connection. So it can be saved or sent to
+        another process, where `Client.get_result` turns it into a result again.
+        """
         shape: Shape = "single" if self._is_single else "list"
         return DetachedResult(tuple(self.msg_ids), self._name, shape)
 

@@ -13,7 +13,11 @@ from parallelz.client.wire.connection import Connection
 
 
 class Alarm:
-    """Wakes a coroutine from other threads. Once its event loop has ended, it does nothing.
+    """Lets a coroutine sleep until another thread tells it that a result has arrived.
+
+    Results arrive in other threads, and asyncio's own events are not thread-safe. The coroutine
+    awaits `wait_until`, and those threads call `ring`. Once the event loop has ended, ringing
+    does nothing.
 
     Parameters
     ----------
@@ -28,7 +32,11 @@ class Alarm:
         connection.pump.end_watchers.add(self)
 
     def ring(self, *_: object) -> None:
-        """Wake the coroutine. Any thread may call this."""
+        """Wake the coroutine in `wait_until`, so that it checks its condition again.
+
+        Any thread may call this, typically as the callback for the end of a task. Arguments are
+        ignored, and so is an event loop that has closed.
+        """
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._event.set)
 

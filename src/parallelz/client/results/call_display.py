@@ -55,7 +55,7 @@ class Tasks(Protocol):
     def _places(self) -> Sequence[TaskRef]: ...
     @property
     def progress(self) -> int:
-        """How many items have ended."""
+        """How many tasks, or items of a map, have ended; the progress bar shows this count."""
 
     def __len__(self) -> int: ...
     def _submissions(self) -> list[Submission]: ...
@@ -105,7 +105,12 @@ class News:
         self._read_counts = dict.fromkeys(tasks._submissions(), 0)  # of their notable answers
 
     def read(self) -> None:
-        """Echo the output that has arrived, and count the failures."""
+        """Print the tasks' output that has arrived since the last call, and count new failures.
+
+        The display calls this periodically while the user waits. It updates `states`,
+        `first_failure` and `large`, from which the progress bar and the line about a failure
+        are made.
+        """
         for submission, count in self._read_counts.items():
             # Then `stream_output`, or a pool, shows it.
             is_echoed = not submission.live_watchers
@@ -132,7 +137,12 @@ class News:
             self.large.append(number)
 
     def _number_of(self, place: TaskRef) -> int | None:
-        """Return the number of a task in the result; None if it belongs to another."""
+        """Return a task's index in the result that is shown; None if it is not part of that.
+
+        `place` is a submission and an index in it. A result may cover only some tasks of a
+        submission, as after `split`. The output and failures of the other tasks must not be
+        shown for it.
+        """
         return place[1] if self._picked is None else self._numbers.get(place)
 
     @cached_property
@@ -180,7 +190,11 @@ class CallDisplay:
 
     @contextlib.contextmanager
     def shown(self) -> Iterator[None]:
-        """Show the bar, if there is one, until the end of the block."""
+        """Show the progress bar, if there is one, during a ``with`` block that waits for tasks.
+
+        When the block ends, also by an error, print the tasks' remaining output and a note on
+        what was left out, and finish the bar.
+        """
         with contextlib.ExitStack() as stack:
             if self._progress is not None:
                 stack.enter_context(self._progress.shown(self._news.states))
@@ -195,9 +209,10 @@ class CallDisplay:
             self._news.echo.finish()
 
     def wait(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait until `is_done` returns True; return whether it did in time.
+        """Wait until `is_done` returns True, and keep the output and the progress bar updated.
 
-        Without a time limit, a task that stops at a breakpoint opens its debugger here.
+        Return False if `timeout_s` passes first. Without a time limit, a task that stops at a
+        breakpoint opens its debugger here, because it would otherwise never end.
         """
         until_s, stopped = deadline_of(timeout_s), self._connection.debuggers.stopped
 
@@ -288,7 +303,12 @@ class _Progress:
             self._questions.pop().drop()
 
     def _explain(self) -> None:
-        """While the bar stands still, ask the controller why, without waiting for it."""
+        """Find out why the progress bar has stood still for a second, and show that below it.
+
+        The user then learns why the tasks do not start, for example because there are no
+        engines. This never blocks: one call sends the questions to the controller, and a later
+        one reads the answers.
+        """
         if not self._questions:
             if time.monotonic() - self._changed_s >= PATIENCE_S:
                 self._changed_s = time.monotonic()

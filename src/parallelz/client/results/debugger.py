@@ -31,9 +31,11 @@ QUIT_TIMEOUT_S = 2.0
 
 
 def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
-    """Wait until `is_done`; if a task stops meanwhile, open its debugger here.
+    """Wait until `is_done` returns True; meanwhile let the user debug tasks that stop.
 
-    If nobody can answer here, tasks that have stopped wait for ``rc.debug()``.
+    A task at a breakpoint never ends by itself, so a plain wait for its result would hang. Its
+    debugger opens at this process's prompt instead. If nobody can answer here, such tasks wait
+    for ``rc.debug()``. The return value is always True.
     """
     stopped = connection.debuggers.stopped
     while True:
@@ -47,7 +49,10 @@ def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
 def debug_stopped(
     connection: Connection, show_output: Callable[[], object] | None = None
 ) -> bool:
-    """Open the debugger of the task that stopped first, if the user can answer here.
+    """Let the user debug the earliest task that waits at a breakpoint, if they can type here.
+
+    A wait for results calls this, because such a task would never end by itself. The user can
+    type in the main thread of a terminal or notebook. This blocks until the debugger closes.
 
     Parameters
     ----------
@@ -99,7 +104,12 @@ def _is_user_here() -> bool:
 def _open_first(
     connection: Connection, is_wanted: Callable[[Debugged], bool]
 ) -> Debugged | None:
-    """Open the debugger of the wanted task that stopped first, if there is one."""
+    """Open the debugger of the earliest stopped task that `is_wanted` accepts.
+
+    Several tasks may wait at breakpoints, but the user can debug only one at a time. Return the
+    task's `Debugged`, with which the caller runs the dialogue, or None if there is no such
+    task. Tasks whose engines have died are forgotten.
+    """
     debuggers = connection.debuggers
     for stopped in filter(is_wanted, list(debuggers.stopped.values())):
         if number_of(stopped.task_id) not in connection.ledger.awaited:  # its engine died
@@ -110,7 +120,12 @@ def _open_first(
 
 
 def debug_any(connection: Connection, is_wanted: Callable[[Debugged], bool]) -> bool:
-    """Open the debugger of a stopped task that `is_wanted` accepts; False if there is none."""
+    """Let the user debug a task that waits at a breakpoint; return False if there is none.
+
+    It is the earliest stopped task that `is_wanted` accepts, for example one on a chosen
+    engine. This blocks until the user leaves the debugger. After False, the caller can look for
+    a failed task to debug instead.
+    """
     debugged = _open_first(connection, is_wanted)
     if debugged is not None:
         with contextlib.suppress(KeyboardInterrupt):  # a way to leave
@@ -119,13 +134,20 @@ def debug_any(connection: Connection, is_wanted: Callable[[Debugged], bool]) -> 
 
 
 class _Left(KeyboardInterrupt):
-    """The user pressed Ctrl-C at the prompt."""
+    """Raised when the user presses Ctrl-C at the debugger's prompt, to close the debugger.
+
+    It has a class of its own, because Ctrl-C while the engine runs a command only interrupts
+    that command.
+    """
 
 
 def converse(
     connection: Connection, debugged: Debugged, show_output: Callable[[], object] | None = None
 ) -> None:
-    """Run the user's dialogue with a debugger until it closes; see `debug_stopped`.
+    """Let the user debug a task on an engine from this prompt, until the debugger closes.
+
+    This prints the remote debugger's messages, and sends it the user's commands. `debugged` is
+    the task, and `show_output` prints the task's own output before each message.
 
     Ctrl-C at the prompt closes it. While the engine works, Ctrl-C interrupts the command, and
     the second one closes the debugger.
@@ -310,14 +332,23 @@ def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> N
 
 
 def _theme() -> str:
-    """Return the name of the colours that IPython uses here."""
+    """Return the name of the local IPython's colour theme, or "nocolor" outside IPython.
+
+    It is sent to the debugger on the engine, so that its output matches the user's terminal or
+    notebook.
+    """
     shell = running_shell()
     return "nocolor" if shell is None else str(shell.colors)
 
 
 @contextlib.contextmanager
 def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
-    """Enable Tab completion of the engine's names. In notebooks, `input` has no completion."""
+    """Make Tab at the debugger's prompt complete the remote task's names, during a block.
+
+    It installs a readline completer that asks the engine, and restores the previous one
+    afterwards. It does nothing without a terminal, or in notebooks, where `input` has no
+    completion.
+    """
     readline: Any = None
     if not is_notebook() and sys.stdin is not None and sys.stdin.isatty():
         with contextlib.suppress(ImportError):
@@ -345,7 +376,12 @@ def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
 def _completions(
     connection: Connection, debugged: Debugged, line: str, begin: int
 ) -> list[str]:
-    """Return strings that may replace a line from the column `begin` on."""
+    """Ask the debugger on the engine for the Tab completions of the `line` typed so far.
+
+    Only the engine knows the variables of the task being debugged. Each returned string
+    replaces the line from column `begin` on, as readline expects. Return [] if the engine does
+    not answer in time.
+    """
     connection.debuggers.tell(debugged, "complete", line)
     if not connection.wait(lambda: bool(debugged.said), COMPLETION_TIMEOUT_S):
         return []

@@ -30,11 +30,18 @@ class DetachedResult:
         return f"<DetachedResult({self.name}): {counted(len(self.msg_ids), 'task')}>"
 
     def parts(self) -> tuple[object, ...]:
-        """Return the arguments that recreate this object."""
+        """Return the values of this object's fields, in the order that the constructor takes.
+
+        An `AsyncResult` puts them into its pickle, so that it is unpickled as a
+        `DetachedResult`.
+        """
         return tuple(getattr(self, field.name) for field in fields(self))
 
     def get(self, timeout: float | None = None) -> NoReturn:
-        """Raise RuntimeError, because only a client can get the result."""
+        """Raise RuntimeError with advice, because an unpickled result has no client to ask.
+
+        Pass this object to a client instead: ``rc.get_result(detached).get()``.
+        """
         raise RuntimeError(
             f"the result of {self.name} comes from a pickle and has no client: pass it to a"
             " client of its cluster, with rc.get_result(result).get(). If a function uses it as"
@@ -45,5 +52,9 @@ class DetachedResult:
     result = __iter__ = __len__ = get  # none of them can return a value
 
     def __bool__(self) -> bool:
-        """Return true, as for any object without a length."""
+        """Return True, so that ``if result:`` works.
+
+        Python would otherwise call `__len__`, which raises RuntimeError for a result without a
+        client.
+        """
         return True

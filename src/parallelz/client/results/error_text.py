@@ -26,7 +26,11 @@ _PACKAGE = re.compile(r"(?:site|dist)-packages[/\\](\w+)")
 
 
 def error_text(error: RemoteError) -> str:
-    """Return the traceback of an error that has been raised."""
+    """Return the text to show for a task's uncaught error, in place of Python's traceback.
+
+    It has the user's own frames that made the call, and then the traceback from the engine,
+    once for each cause. If a local exception led to this error, the text shows the whole chain.
+    """
     behind = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if behind is not None and behind.__traceback__ is not None:
         return "\n".join(rendered_traceback(error))  # an error of this process led to it
@@ -45,7 +49,12 @@ class _FailedCall(NamedTuple):
 
 
 def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSummary]) -> str:
-    """Return the lines of the call, followed by those of each cause on the engines."""
+    """Return the text that the user sees for a failed call: local, then remote tracebacks.
+
+    `own_frames` are the frames of the user's program that made the call. The tracebacks from
+    the engines follow. Failures with the same cause share one, so that a map with many equal
+    errors stays readable.
+    """
     is_group = isinstance(error, CompositeError)
     errors = error.failures if isinstance(error, CompositeError) else [error]
     groups = list(group_failures(map(_failure_of, errors), _FailedCall.cause).values())
@@ -86,7 +95,11 @@ def _lines_of(group: Sequence[_FailedCall]) -> Iterator[str]:
 
 
 def _where(group: Sequence[_FailedCall]) -> str:
-    """Return where calls have failed, as a phrase such as `` for items 1, 3 on engine 0``."""
+    """Return where calls have failed, as a phrase such as `` for items 1, 3 on engine 0``.
+
+    `group` has the failed calls that share one cause. The phrase completes the heading above
+    their traceback, after "f failed". It is "" if neither items nor engines are known.
+    """
     items = [each.items for each in group if each.items]
     ids = sorted({each.engine_id for each in group if each.engine_id is not None})
     engines = [range(each, each + 1) for each in ids]
@@ -98,7 +111,11 @@ def _where(group: Sequence[_FailedCall]) -> str:
 
 
 def _without_libraries(text: str) -> str:
-    """Shorten a traceback: replace consecutive frames in installed packages by one line."""
+    """Shorten a traceback: replace consecutive frames in installed packages by one line.
+
+    The user's own frames then stand out in the error of a task. The line names the packages,
+    and says that ``print_traceback()`` shows the hidden frames.
+    """
     parts = []
     pieces = filter(None, _FRAME.split(text))
     for is_library, run in itertools.groupby(pieces, _is_library_frame):

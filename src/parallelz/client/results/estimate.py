@@ -17,9 +17,11 @@ ROUNDS_MEASURED = 2
 
 
 class Estimate:
-    """Predicts when an awaited result will be complete.
+    """Predicts how long the tasks of a result still need, for its progress bar.
 
-    Until its first task has ended, the controller may know the function from earlier tasks.
+    It extrapolates from the running times of the tasks that have ended. Until the first has, it
+    uses the duration that the controller knows from earlier tasks with the same function.
+    `places` are the tasks.
 
     Parameters
     ----------
@@ -53,11 +55,20 @@ class Estimate:
             self._start_s = submission.submitted_s
 
     def close(self) -> None:
-        """Forget the tasks and any unanswered request."""
+        """Stop watching for the ends of the tasks, and drop any open request to the controller.
+
+        Call it when the progress bar closes. Otherwise the watchers and the request would stay
+        registered, although nobody reads the estimate.
+        """
         self._until_close.close()
 
     def left_s(self) -> float | None:
-        """Return how many seconds are left, or None if nothing is known yet."""
+        """Return the estimated seconds until all tasks have ended, for the progress bar.
+
+        The estimate comes from the average time for an item, and from how many tasks run at
+        once. Return None if no duration is known yet, or if the predicted end has already
+        passed.
+        """
         self._take_news()
         self._take_answer()
         if not self._left_count:
@@ -79,7 +90,11 @@ class Estimate:
         return left_s if left_s > 0 else None
 
     def _lanes_count(self) -> int:
-        """Return how many of the tasks can run at once."""
+        """Return how many of the tasks can run at once, assuming one on each eligible engine.
+
+        The estimate of the remaining time divides the work by this number. It is at least 1,
+        and otherwise at most the number of tasks.
+        """
         used: set[int] = set()
         for submission in {submission for submission, _ in self._places}:
             chosen = submission.engine_ids

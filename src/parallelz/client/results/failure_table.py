@@ -52,7 +52,11 @@ def failure_rows(
 
 
 def numbers_text(numbers: Iterable[range]) -> str:
-    """Return numbers as text, such as ``"3, 5 to 9"``; of many only the first few."""
+    """Return ranges of numbers as a short text, such as ``"3, 5 to 9"``.
+
+    Error messages list failed items and engines this way. Adjacent ranges are merged, and after
+    ten entries the text ends with "...", so that it stays readable for a large map.
+    """
     merged: list[range] = []
     for each in numbers:
         if merged and merged[-1].stop == each.start:
@@ -77,9 +81,10 @@ def failed_items(answer: Answer | None, first: int, count: int) -> range:
 
 
 class _Note(str):
-    """An exception note that remembers which items of a map it is about.
+    """A note on a map's exception: a string that also remembers which items it is about.
 
-    Only its text is pickled.
+    Code that reports the error can so find the failed items without parsing the text. `items`
+    is None in the note that shows an item's arguments. It is pickled as a plain string.
     """
 
     items: range | None = None  # that the error concerns; None: it shows their arguments
@@ -89,7 +94,11 @@ class _Note(str):
 
 
 def note_on(items: range) -> str:
-    """Return the note that says which items of a map an error concerns."""
+    """Return an exception note such as "It was item 3 of the map", for the failed `items`.
+
+    It appears below the traceback, so the user can find the input that failed. `items_in` reads
+    the indices back from it.
+    """
     which = f"item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
     note = _Note(f"It was {which} of the map; the first item is number 0.")
     note.items = items
@@ -107,12 +116,21 @@ def notes_on(items: range, answer: Answer | None) -> list[str]:
 
 
 def item_note(number: int, arguments: str) -> str:
-    """Return the note that shows the arguments of an item."""
+    """Return the exception note "Arguments of item `number`: `arguments`" for a failed map.
+
+    It appears below the traceback, so the user sees which input caused the error. `arguments`
+    is already formatted as text.
+    """
     return _Note(f"Arguments of item {number}: {arguments}")
 
 
 def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> None:
-    """Show the item of a map that an error concerns, unless a note does already."""
+    """Add a note to a map's `error` that shows the arguments of the item that failed.
+
+    A worker usually supplies that note, but one that has died cannot. So this looks the item up
+    in `sequences`, the inputs of the map. It does nothing if the note exists, or unless the
+    error names exactly one item.
+    """
     notes: list[str] = getattr(error, "__notes__", [])
     items = next(filter(None, map(items_in, notes)), range(0))
     if len(items) == 1 and not any(map(is_item_note, notes)):
@@ -121,12 +139,21 @@ def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> No
 
 
 def is_item_note(note: str) -> bool:
-    """Return whether an exception note is the one that shows the arguments of a map's item."""
+    """Return whether an exception note is the one that shows the arguments of a map's item.
+
+    Such a note reads "Arguments of item 3: ...". Callers check for it to avoid adding it twice,
+    and to keep it when they shorten the report of similar errors.
+    """
     return isinstance(note, _Note) and note.items is None
 
 
 def failure_line(function: str, items: range | None, answer: Answer) -> str:
-    """Return one line about a failure, for somebody who is waiting for other tasks."""
+    """Return a line that says which function failed, where and why, and that others continue.
+
+    It is printed during a long wait, so the user learns of the first error before all tasks
+    have ended. `answer` is the failed task's reply, and `items` has the indices of the failed
+    items if it belongs to a map.
+    """
     error = answer.error or ErrorInfo(answer.status, "")
     return error_line(function, items, error, answer.engine_id)
 
@@ -149,7 +176,11 @@ def error_line(
 
 
 def items_in(note: str) -> range | None:
-    """Return the indices of the failed items that an exception note names, or else None."""
+    """Return the indices of the failed items that an exception note names, or else None.
+
+    This recognizes the notes made by `note_on`, such as "It was item 3 of the map". So code
+    that has only the exception can find out which items of a map it concerns.
+    """
     return note.items if isinstance(note, _Note) else None
 
 
@@ -157,7 +188,11 @@ def items_in(note: str) -> range | None:
 
 
 class Summary(NamedTuple):
-    """The state of a result, as far as its client knows without asking."""
+    """How many tasks of a result have ended, failed or were aborted, for showing to the user.
+
+    The result's ``repr`` and its notebook display are made from it. It has only what the client
+    already knows, so printing a result never waits for the cluster.
+    """
 
     total: int
     done_count: int
@@ -165,13 +200,21 @@ class Summary(NamedTuple):
     pending_text: str  # why the result is not ready; "": it is
 
     def setbacks(self) -> list[str]:
-        """Return phrases for the failed and the aborted tasks."""
+        """Return phrases that count failed and aborted tasks: ``["2 failures", "1 aborted"]``.
+
+        They are appended to a progress bar and to a result's ``repr``. A count of zero gets no
+        phrase.
+        """
         failed, aborted = self.states[FAILED], self.states[ABORTED]
         phrases = ((failed, counted(failed, "failure")), (aborted, f"{aborted} aborted"))
         return [phrase for count, phrase in phrases if count]
 
     def text(self) -> str:
-        """Return a phrase such as ``"pending, 3 of 8 done, 1 failure"``."""
+        """Return a result's state as text, such as ``"pending, 3 of 8 done, 1 failure"``.
+
+        The user sees it in the ``repr`` of an `AsyncResult`. A single task gets no counts, only
+        a word such as "finished".
+        """
         end = FAILED if self.states[FAILED] else "finished"
         if self.total <= 1:
             return self.pending_text or (ABORTED if self.states[ABORTED] else end)
@@ -179,7 +222,11 @@ class Summary(NamedTuple):
         return ", ".join((pending if self.pending_text else [end]) + self.setbacks())
 
     def html(self, kind: str, text: str, rows: Sequence[Mapping[str, object]]) -> str:
-        """Return what notebooks show: a heading, a progress bar, and the `failure_rows`."""
+        """Return the HTML by which a notebook shows an `AsyncResult` and its progress.
+
+        The heading has the class name `kind` and the description `text`, followed by a progress
+        bar. `rows` has a table row for each cause of failure; if there are any, the bar is red.
+        """
         from parallelz.client.results.html_table import html_table
 
         amounts = f'value="{self.done_count}" max="{max(self.total, 1)}"'
@@ -188,6 +235,10 @@ class Summary(NamedTuple):
 
 
 def function_names(places: Iterable[TaskRef]) -> str:
-    """Return the names of the first few functions that the tasks call."""
+    """Return the distinct names of the tasks' functions as one string, such as "load, fit".
+
+    It labels a result that combines several calls, in progress bars and error messages. After
+    three names, it ends with "...".
+    """
     names = list(dict.fromkeys(submission.name for submission, _ in places))
     return ", ".join(names[:NAMES_COUNT_MAX]) + ", ..." * (len(names) > NAMES_COUNT_MAX)

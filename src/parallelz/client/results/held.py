@@ -30,7 +30,12 @@ JOINED_HERE = "this process joins them; pass the results of split()"
 
 
 def held_among(tasks: Numbered) -> list[tuple[Answer, HeldResult]]:
-    """Return the answers of these tasks whose values are on other hosts."""
+    """Return those results of `tasks` whose values were left on other hosts.
+
+    Each pair has the task's answer, and the `HeldResult` through which the value can be
+    downloaded. Callers use them to fetch the values, or to pass them to later tasks by
+    reference without a download.
+    """
     answers = (submission.answers[index] for _, (submission, index) in tasks)
     return [(a, a.buffers) for a in answers if a and isinstance(a.buffers, HeldResult)]
 
@@ -61,7 +66,11 @@ def wait_for_copies(
 
 
 def is_kept(submission: Submission) -> bool:
-    """Return whether tasks have ``keep=True``, which leaves results on the engines' hosts."""
+    """Return whether the tasks of a submission were submitted with ``keep=True``.
+
+    That option leaves their results on the engines' hosts. Callers then pass those results to
+    later tasks by reference, and avoid downloading them to the client.
+    """
     return submission.options is not None and submission.options.keep
 
 
@@ -90,7 +99,12 @@ def is_better_as_input(connection: Connection, tasks: Numbered) -> bool:
 
 
 def buffer_bytes(place: TaskRef) -> int:
-    """Return the size of the buffers of a task's result, wherever they are."""
+    """Return the bytes of large data, such as arrays, in a task's result; 0 until it ends.
+
+    These buffers travel outside the pickle, and count even if they are still on another host.
+    Callers decide by the size whether to pass a result to the next task by reference or as a
+    value. `place` is the task's submission and its index in that.
+    """
     answer = place[0].answers[place[1]]
     buffers = () if answer is None else answer.buffers
     return buffers.nbytes if isinstance(buffers, HeldResult) else sum(map(size_of, buffers))
@@ -108,7 +122,11 @@ def is_as_sent(values: dict[int, object] | None, slices: SliceValues | None) -> 
 
 
 def is_read_only(value: object) -> bool:
-    """Return whether the program cannot change a value in place."""
+    """Return whether a value is certainly immutable: bytes, a string or a read-only array.
+
+    The program cannot have changed such a result after reading it. So a later task may use the
+    copy that is still in the cluster, and the client need not send the value again.
+    """
     is_array = type(value) is array_type()
     return type(value) in (bytes, str) or (is_array and not value.flags.writeable)  # type: ignore[attr-defined]
 
@@ -126,7 +144,11 @@ def warn_of_download(tasks: Numbered, why: str) -> None:
 
 
 def warn_unless_here(connection: Connection, place: TaskRef) -> None:
-    """Warn if a lazy map has fetched a large result from another host only to pass it on."""
+    """Warn if `imap` has fetched a large result from another host only to pass it to a map.
+
+    The data then crosses the network twice, which ``keep=True`` would avoid. `place` is the
+    task. There is no warning if its result is small, or its engine is on the controller's host.
+    """
     answer = place[0].answers[place[1]]
     if answer is None or buffer_bytes(place) <= PAYLOAD_BYTES_MAX:
         return

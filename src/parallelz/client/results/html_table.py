@@ -13,7 +13,11 @@ SHORT_LENGTH_MAX = 60  # reports give longer cells more room
 def html_table(
     kind: str, text: str, rows: Sequence[Mapping[str, object]] = (), *, extra: str = ""
 ) -> str:
-    """Return HTML with a heading and a table. All strings are escaped.
+    """Return the HTML by which a notebook shows an object: a heading and a table.
+
+    Clients, views, clusters and results use it, so that they look alike. `kind` names the
+    object, such as "Client", and `text` describes its state. All strings except `extra` are
+    escaped.
 
     Parameters
     ----------
@@ -33,9 +37,11 @@ def html_table(
 def table_of(
     rows: Sequence[Mapping[str, object]], count_max: int, blanks: Container[object] = ("",)
 ) -> str:
-    """Return a table of the first rows, each of which has its cells by column.
+    """Return an HTML table of the first `count_max` rows, for a notebook or a report.
 
-    A column that has only `blanks` is left out. All strings are escaped.
+    Each row maps column names to cell values. A last line says how many rows are not shown. A
+    column whose values are all among `blanks` is left out, and without any column the result is
+    "". All strings are escaped.
     """
     shown = rows[:count_max]
     names = dict.fromkeys(name for row in shown for name in row)

@@ -17,7 +17,12 @@ __tracebackhide__ = is_parallelz_error
 
 
 class AsyncJoinedResult(AsyncResult):
-    """The result of a gather or of a parallel function: the engines' parts, joined."""
+    """An `AsyncResult` whose value is one sequence, joined from the parts of several engines.
+
+    You get one from a gather or from a parallel function. For example, if two engines return
+    ``[0, 1]`` and ``[2, 3]``, `get` returns ``[0, 1, 2, 3]``. Arrays and data frames are joined
+    to one of their kind.
+    """
 
     __slots__ = ("_dist",)
 

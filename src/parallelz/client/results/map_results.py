@@ -77,13 +77,22 @@ class MapOptions(TypedDict):
 
 
 class ItemOf:
-    """Refers to one result inside a map's chunk, so that it can be another task's argument."""
+    """Refers to one result inside a map's chunk, so that it can be another task's argument.
+
+    A chunk is a task that computes several items, and returns their list. `chunk` is its
+    `AsyncResult`, and `place` the index in that list. The other task receives just that item,
+    which need not pass through the client.
+    """
 
     def __init__(self, chunk: AsyncResult, place: int) -> None:
         self._chunk, self._place = chunk, place
 
     def get(self) -> ResultValue:
-        """Wait for the item, and return it."""
+        """Wait for the task that computes this item's chunk, and return this one item of it.
+
+        This brings the value to the client, for when a reference to it will not do. If the task
+        has failed, its error is raised.
+        """
         return self._chunk.get()[self._place]
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -201,7 +210,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return _KeptItems(self, values) if are_kept else values
 
     def _in_order(self) -> Iterator[object]:
-        """Return an iterator over the values, which can continue after a failed item."""
+        """Return an iterator over the values of the map's tasks, in the order of the input.
+
+        It waits for each task in turn, and raises the error of one that has failed. Unlike a
+        generator, it survives that, so the user can catch the error and go on to the next
+        result.
+        """
         number, count = 0, self._task_count
 
         def next_values() -> Iterable[object]:
@@ -316,7 +330,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return finished
 
     def _unfinished(self) -> Iterator[tuple[TaskRef, range]]:
-        """Yield the tasks that have not ended, each with the numbers of its items."""
+        """Yield each task of the map that has not ended, with the indices of its input items.
+
+        When a map stops early, as after Ctrl-C, these tasks are cancelled, and the indices tell
+        the user at which item it was stuck.
+        """
         for number, (submission, index) in enumerate(self._places):
             if submission.is_pending(index):
                 yield (submission, index), self._item_numbers(number)
@@ -345,7 +363,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return self._returns_exceptions or self._fails_fast
 
     def _stop_at_first_failure(self) -> None:
-        """Cancel the other tasks as soon as one of them fails."""
+        """Watch the map's tasks, and cancel the unfinished ones as soon as any task fails.
+
+        This implements ``fail_fast=True``, so that engines waste no time on a map that has
+        failed. It returns at once, and works even if nobody waits for the result.
+        """
         connection = self._connection
         call = connection.callbacks.call
         # It does not refer to this result, which may be dropped before.
@@ -364,7 +386,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
                 look(index)
 
     def _first_failure(self) -> int | None:
-        """Return the number of the task that failed first, before others were cancelled."""
+        """Return the index of the task whose error the map should raise; None if none failed.
+
+        With ``fail_fast``, one failure cancels the other tasks. So this chooses the failure
+        that arrived first, and the user sees the cause and not a cancellation. Otherwise it is
+        the failed task with the lowest index.
+        """
         if not self._fails_fast:
             return super()._first_failure()
         failed = [
@@ -393,7 +420,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
 
     @cached_property
     def _first_items(self) -> list[int]:
-        """The number of the first item of each chunk, and the number of all items."""
+        """The index in the map of each chunk's first item, followed by the number of all items.
+
+        For chunks of 3, 3 and 2 items, this is ``[0, 3, 6, 8]``. It translates between the
+        index of an item and the task that computes it.
+        """
         return [*itertools.accumulate(self._chunk_lengths or (), initial=0)]
 
     def _place_of(self, index: int) -> TaskRef:
@@ -403,7 +434,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return self._places[bisect_right(self._first_items, item) - 1]
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
-        """Return the exception to raise: the error itself if it is the only one."""
+        """Return the exception that a map of `count` items raises for its failed tasks.
+
+        A single failure gives its own error, as a plain loop would. Several give a
+        `CompositeError` that lists the failed items, unless only the first is to be raised. A
+        note tells the user about ``return_exceptions=True``.
+        """
         if len(failures) == 1 or self._raises_alone:
             error = failures[0].error.with_traceback(None)
         else:
@@ -417,7 +453,12 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return error
 
     def _item(self, index: int) -> object:
-        """Wait for a task and return its value: an item, or a list of those of a chunk."""
+        """Wait for the task at `index`, and return what it contributes to an iteration.
+
+        That is one item of the map, or a list of items if the map has chunks. A failed task
+        raises its error. With ``return_exceptions``, the error takes the place of each of its
+        items instead.
+        """
         if not self._returns_exceptions:
             return self._value_or_raise(index)
         submission, place = self._places[index]
@@ -487,8 +528,9 @@ class AsyncMapResult(AsyncResult[list[R]]):
     def _has_large_items(self, number: int) -> bool:
         """Wait for the task at index `number`; return whether its items are large on average.
 
-        Large items are buffers outside the pickle, so it is cheap to unpickle the whole chunk
-        once for each of them.
+        If so, another map can get each item as a reference to this task's chunk, without a
+        download to the client. Large items are buffers outside the pickle, so it is cheap to
+        unpickle the whole chunk once for each of them.
         """
         assert self._chunk_lengths is not None
         submission, index = place = self._places[number]
@@ -526,7 +568,13 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return self._item(number)  # type: ignore[return-value]
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Return how to pickle it; among arguments, each item is judged by itself."""
+        """Return how to pickle this result, for example as an argument of another task.
+
+        Usually this is the same as for any `AsyncResult`. But if the program may have changed
+        some values, or errors count as values, an argument may become a list of the items. Each
+        item then travels either as its value or as a reference to its task, so the new task
+        sees those changes and large results need not be downloaded.
+        """
         is_read = not is_as_sent(self._values, self._slices)
         if arguments.current() and (is_read or self._returns_exceptions):
             # As inputs, the items of a running map would lack the program's changes.
@@ -571,7 +619,11 @@ class AsyncMapResult(AsyncResult[list[R]]):
         return (value,) if self._chunk_lengths is None else value
 
     def _as_they_end(self) -> Iterator[int]:
-        """Yield the numbers of the tasks, each after its end."""
+        """Yield the index of each task in the order in which the tasks end, waiting for each.
+
+        Iterating over a map with ``ordered=False`` follows this order, so a slow task does not
+        hold back the results of later ones.
+        """
         with noted_ends(self._places) as ended:
             for _ in self._places:
                 self._wait_until(lambda: bool(ended))
@@ -608,7 +660,12 @@ def _as_arguments(result: Iterable[object]) -> Iterable[object]:
 
 
 def warn_of_downloads(sequences: Iterable[Iterable[object]]) -> None:
-    """Warn if a map that needs the values of its items is about to read kept results."""
+    """Warn if a map is about to download its inputs, although they have ``keep=True``.
+
+    `sequences` are the map's inputs, which may be results of earlier maps that were meant to
+    stay on their hosts. A map with a cache or ``save_as`` needs their values on the client,
+    which is slow. An iterator warns only when it is read.
+    """
     for each in sequences:
         if isinstance(each, ResultIterator):
             each._detour = NO_INPUTS
@@ -641,6 +698,10 @@ def _released(items: Iterable[T]) -> Iterator[T]:
 
 
 def has_results(items: Iterable[object]) -> bool:
-    """Return whether `items` is a list or tuple that contains results of other tasks."""
+    """Return whether `items` is a list or tuple that contains results of other tasks.
+
+    These are `AsyncResult` and `ItemOf` objects, which stand for values that may not be here
+    yet. A reduction must pass them to further tasks, and cannot combine them like plain values.
+    """
     kinds = set(map(type, items)) if isinstance(items, list | tuple) else ()
     return any(issubclass(kind, AsyncResult | ItemOf) for kind in kinds)

@@ -62,6 +62,9 @@ METADATA_KEYS = (
 class Metadata(dict[str, object]):
     """The metadata of one task, as a dictionary whose keys are also attributes.
 
+    You get it from `AsyncResult.metadata`. It tells you where and when the task ran, how it
+    ended, and what it printed.
+
     Values that are not known yet are None. Times are aware datetimes: the clock of this process
     gives ``submitted`` and ``received``, that of the engine ``started`` and ``completed``.
     ``ran_s`` and ``queued_s`` are seconds. ``retries`` counts the runs before the last one.
@@ -87,6 +90,9 @@ def engine_of(
 ) -> EngineInfo | None:
     """Return the metadata of an engine that is or was connected.
 
+    `ledger`, the client's record of tasks and engines, remembers those that have left. So a
+    result can still name the host on which its task ran. Return None if the engine is unknown.
+
     Parameters
     ----------
     engine_uuid
@@ -99,7 +105,10 @@ def engine_of(
 
 
 class Failed(msgspec.Struct, eq=False):
-    """Takes the place of a value if the task failed.
+    """Holds the error of a failed task, in the place where its value would be.
+
+    The wrapper tells a failure from a task that merely returned an exception object. The error
+    can then be raised later, alone or together with others.
 
     Attributes
     ----------
@@ -114,7 +123,11 @@ class Failed(msgspec.Struct, eq=False):
 
 
 def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the value of a task that has ended, or `Failed`.
+    """Unpickle the value of a task that has ended; for an error, return a `Failed` with it.
+
+    The error is not raised, so the caller can collect the outcomes of many tasks first. The
+    task is the one at `index` in `submission`. If it did not run because one of its arguments
+    had failed, the error is that argument's.
 
     Parameters
     ----------
@@ -146,9 +159,12 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the value of a task that has ended, or raise its error.
+    """Unpickle and return the value of a task that has ended, or raise its error.
 
-    `method` is the name of the function for messages, and by default the task's own name.
+    The task is the one at `index` in `submission`. Its answer stays pickled until somebody asks
+    for the value, and each call unpickles it again. `ledger` is the client's record of tasks
+    and engines, and `method` the function's name; error messages use both. By default, the name
+    is the task's own.
     """
 
     if submission.is_stored:
@@ -219,7 +235,12 @@ def values_of(answer: SliceAnswer) -> list[object]:
 
 
 def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) -> Exception:
-    """Return the exception for a task that did not end well."""
+    """Return the exception that the user gets for a task that failed or did not finish.
+
+    The status in `answer` selects the class, such as `TaskAborted`, `TaskTimeout` or
+    `EngineError`. If the task's function raised an exception, that one is rebuilt, with its
+    engine and the function's name (`method`).
+    """
     error = answer.error or ErrorInfo("", "")
     match answer.status:
         case "aborted":
@@ -244,7 +265,12 @@ def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) ->
 
 
 def _where(ledger: Ledger, answer: Answer, method: str) -> dict[str, Any]:
-    """Return where a task's error was raised: the engine, function, host and process id."""
+    """Return where a task's error was raised: the engine, function, host and process id.
+
+    The dict has the keyword arguments for rebuilding the remote exception on the client, so
+    that its message can say where the task failed. `method` is the function's name. The host is
+    "" and the process id 0 if the engine is unknown.
+    """
     info = engine_of(ledger, answer.engine_id, answer.engine_uuid)
     host, pid = ("", 0) if info is None else (info.peer.host, info.peer.pid)
     engine = ledger.shown_id(answer.engine_id)
@@ -252,7 +278,12 @@ def _where(ledger: Ledger, answer: Answer, method: str) -> dict[str, Any]:
 
 
 def metadata_of(ledger: Ledger, submission: Submission, index: int) -> Metadata:
-    """Return the metadata of a task so far."""
+    """Return what this client knows so far of one task: its times, engine, status and output.
+
+    Users see this as `AsyncResult.metadata`. The task is the one at `index` in `submission`,
+    and may still be running. `ledger` is the client's record of tasks and engines, which
+    supplies the host.
+    """
     options = submission.options or TaskOptions()
     metadata = Metadata(dict.fromkeys(METADATA_KEYS))
     metadata.update(
@@ -322,7 +353,11 @@ def _note_end(metadata: Metadata, ledger: Ledger, answer: Answer, submitted_s: f
 
 
 def moment(unix_s: float) -> datetime.datetime:
-    """Return a time as an aware datetime."""
+    """Convert Unix time in seconds to a timezone-aware datetime in UTC.
+
+    Messages and the history store times as numbers, but users get datetimes in a task's
+    metadata and records.
+    """
     return datetime.datetime.fromtimestamp(unix_s, datetime.UTC)
 
 
@@ -361,7 +396,9 @@ def _rebuild(make: Callable[..., Exception], args: tuple[object, ...]) -> Except
 class ResultRegistry(MutableMapping[str, object]):
     """The mapping behind `Client.results` and `Client.metadata`, with task ids as its keys.
 
-    It keeps no result alive, so deleting an entry only hides it.
+    It lets users look up a task of this client by its id, for as long as they hold the task's
+    `AsyncResult`. It stores nothing itself and keeps no result alive, so deleting an entry only
+    hides it.
 
     Parameters
     ----------
@@ -394,7 +431,11 @@ class ResultRegistry(MutableMapping[str, object]):
         return sum(1 for _ in self._places())
 
     def clear(self) -> None:
-        """Delete all entries, without unpickling them."""
+        """Hide all current entries from this mapping, as in ``rc.results.clear()``.
+
+        The inherited method would read each entry first, which unpickles its value or raises
+        its task's error. `AsyncResult` objects keep their values.
+        """
         for submission, index in self._places():
             self._delete(submission, index)
 

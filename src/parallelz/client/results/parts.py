@@ -105,7 +105,12 @@ def _join_arrays(parts: Sequence[object], dist: str) -> object:
 
 
 def _concatenate(arrays: Sequence[Item], order: Item = ...) -> Item:
-    """Concatenate and index; keep what numpy drops: byte order, class and fill value."""
+    """Join the numpy arrays that engines have returned into one array, indexed by `order`.
+
+    `order` has the indices that restore the original order of the items; by default, nothing is
+    reordered. The result keeps the byte order, class and fill value of the parts, which numpy
+    would drop, so a gathered array is like the one that was scattered.
+    """
     numpy = sys.modules["numpy"]
     first = arrays[0]
     masked = [array for array in arrays if isinstance(array, numpy.ma.MaskedArray)]
@@ -123,7 +128,12 @@ def _concatenate(arrays: Sequence[Item], order: Item = ...) -> Item:
 
 
 class Kind(NamedTuple):
-    """How to concatenate objects of one type, such as data frames, and reorder their rows."""
+    """The functions that join the engines' parts of one type, such as pandas data frames.
+
+    `join` concatenates the parts, and `pick` selects rows by position, to restore their order
+    after a round-robin split. `has_items` is False for tables, because iterating over them does
+    not yield their rows.
+    """
 
     join: Callable[[Sequence[Item]], Item]
     pick: Callable[[Item, list[int]], Item]  # the items at these positions, in this order
@@ -131,14 +141,23 @@ class Kind(NamedTuple):
 
 
 def cut(sequence: Item, part: int | slice | list[int]) -> Item:
-    """Return ``sequence[part]``, but always by position, also for the objects of pandas."""
+    """Return ``sequence[part]``, but always by position, also for the objects of pandas.
+
+    A sequence is divided among engines by position, but plain indexing in pandas may select by
+    label, or select columns.
+    """
     # Indexing in pandas may select by label, or select columns.
     positions: Item = getattr(sequence, "iloc", sequence)
     return positions[part]
 
 
 def kind_of(candidate: object) -> Kind | None:
-    """Return how to join parts of this type; None if the type is unknown."""
+    """Return the `Kind` that joins the parts of a data frame, tensor or similar object.
+
+    With it, a gather returns one object of the type that was scattered, and not a list. Return
+    None for other types and for single values. Types are recognized by name, so their libraries
+    need not be imported.
+    """
     if getattr(candidate, "ndim", 1) == 0:
         return None  # a single value
     for base in type(candidate).__mro__:
@@ -160,7 +179,10 @@ def _dealt_order(parts: Sequence[Item]) -> list[int]:
 
 
 def _filled(parts: Sequence[Item]) -> Sequence[Item]:
-    """Return the parts that have items, because empty ones may have other types."""
+    """Return the non-empty parts of a divided array or table, or the first if all are empty.
+
+    An empty part may have another data type, which would change the type of the joined result.
+    """
     return [part for part in parts if len(part)] or parts[:1]
 
 

@@ -94,7 +94,12 @@ class Bar:
         write_safely("stderr", f"{self._text()}\n")
 
     def show(self) -> None:
-        """Show the current state."""
+        """Redraw the progress bar with its current count, and the reason if it stands still.
+
+        Setting attributes such as `done` draws nothing, so call this periodically. A notebook
+        or terminal is updated in place; a file or pipe gets a line now and then. A disabled bar
+        shows nothing.
+        """
         if not self._is_visible():
             return
         if self._lines is None:
@@ -116,7 +121,11 @@ class Bar:
         return not (self._is_disabled or self._is_in_loop)
 
     def _log(self) -> None:
-        """Write a line if there is news, and ever more rarely, so that a log stays short."""
+        """Write the progress as a plain line to stderr, where a bar cannot be redrawn.
+
+        This is for files and pipes, such as the log of a batch job. It writes only if the state
+        has changed, and less often as time passes, so that the log stays short.
+        """
         now_s, state = time.monotonic(), (self.done, bool(self.reason))
         period_s = max(LINE_PERIOD_S, (now_s - self._began_s) / 20)
         if state != self._logged and now_s - self._logged_s >= period_s:
@@ -124,7 +133,11 @@ class Bar:
             write_safely("stderr", f"{self._text()}\n{self.reason}".rstrip() + "\n")
 
     def _rate(self) -> float | None:
-        """Return the items per second since the start, or since a debugger has closed."""
+        """Return how many items finish per second, or None if none has finished yet.
+
+        The bar shows this rate, and may estimate the remaining time from it. The measurement
+        starts again after a debugger has closed, because time at a breakpoint would distort it.
+        """
         now_s = time.monotonic()
         if last_closed_s[0] > self._initial_s:
             self._initial, self._initial_s = self.done, now_s
@@ -172,7 +185,11 @@ class Bar:
 
 
 def with_bar(items: Iterable[T], total: int, label: str) -> Iterator[T]:
-    """Yield the results of a lazy map, and count them in a bar."""
+    """Yield `items` unchanged, while a progress bar counts them.
+
+    This shows the progress of a map whose results come from an iterator. `total` is the
+    expected number of items, or 0 if that is unknown, and `label` is the bar's title.
+    """
     with Bar(total, "task", label) as bar:
         shown_s = 0.0
         for item in items:

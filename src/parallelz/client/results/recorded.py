@@ -86,17 +86,29 @@ class RecordedTask(Submission):
         return task
 
     def task_id(self, index: int) -> TaskId:
-        """Return the id of the task."""
+        """Return the id that the history has for this task; `index` is ignored.
+
+        An ordinary `Submission` derives its tasks' ids from the client's session and their
+        numbers. This one stands for a single task that keeps its original id.
+        """
         return self.recorded_id
 
     def lose(self, why: str) -> None:
-        """Mark the task as lost, so that reading its result raises `TaskLost` with `why`."""
+        """Mark the task as lost, so that reading its result raises `TaskLost` with `why`.
+
+        This is for a task whose record was purged from the history, so that nobody waits for it
+        forever.
+        """
         ended = TaskEnded(self.recorded_id, "lost", NOWHERE, error=ErrorInfo("TaskLost", why))
         self.take(0, Answer.of(ended, (), time.time(), ""))
 
 
 def options_from(record: Record) -> TaskOptions | None:
-    """Return the options of a recorded task; None if it had none."""
+    """Return the options with which a task was submitted, from its record in the history.
+
+    A resubmitted task gets the same options, and a fetched result shows them in its metadata.
+    Return None if the task had no options, label or tags.
+    """
     if record["options"] is not None:
         return msgspec.msgpack.decode(record["options"], type=TaskOptions)
     label, tags = record["label"] or "", record["tags"] or {}
@@ -104,7 +116,10 @@ def options_from(record: Record) -> TaskOptions | None:
 
 
 def recorded_tasks(connection: Connection, task_ids: Sequence[TaskId]) -> list[RecordedTask]:
-    """Return an object for each of these tasks, without the answers of those that have ended.
+    """Fetch the records of these tasks from the history, and return a `RecordedTask` for each.
+
+    This lets a client use tasks that it does not have, such as those of another client or an
+    earlier run. The objects have no results yet; `look_up` fetches those.
 
     Raises
     ------
@@ -117,7 +132,12 @@ def recorded_tasks(connection: Connection, task_ids: Sequence[TaskId]) -> list[R
 
 
 def look_up(connection: Connection, tasks: Sequence[RecordedTask]) -> bool:
-    """Fetch the results of finished tasks from the history; return whether all have ended."""
+    """Fetch the results of finished tasks from the history; return whether all have ended.
+
+    Nothing notifies this client when another client's task ends, so waiting for one means
+    calling this repeatedly. Each result is stored in its object in `tasks`. A task whose record
+    was purged is marked as lost.
+    """
     by_id = {task.task_id(0): task for task in tasks}
     task_ids = list(by_id)
     is_all = True
@@ -154,7 +174,11 @@ class AsyncHubResult(AsyncResult):
         return [task for task in self._submissions() if isinstance(task, RecordedTask)]
 
     def ready(self) -> bool:
-        """Return whether every task has ended; ask the database if necessary."""
+        """Return whether every task has ended, after asking the history for missing results.
+
+        Nothing notifies this client when a task of another client ends, so this may query the
+        database. It does not wait for the tasks.
+        """
         if super().ready():
             return True
         self._poll(everything=False)
@@ -186,7 +210,9 @@ class AsyncHubResult(AsyncResult):
         return True
 
     def _poll(self, *, everything: bool) -> None:
-        """Ask the database for missing results.
+        """Fetch from the history the results of tasks that have ended since the last call.
+
+        Nothing notifies this client when another client's task ends, so every wait has to poll.
 
         Parameters
         ----------
@@ -251,11 +277,20 @@ class AsyncHubResult(AsyncResult):
 
 
 class AsyncHubMapResult(AsyncHubResult, AsyncMapResult):
-    """The result of a map that was submitted elsewhere or earlier."""
+    """The result of a map that was pickled and then restored, perhaps by another client.
+
+    `Client.get_result` returns it for a map's `DetachedResult`. It yields the items as the
+    original did, but polls the history for them, because nothing notifies this client when the
+    tasks end.
+    """
 
 
 class AsyncHubJoinedResult(AsyncHubResult, AsyncJoinedResult):
-    """The joined result of a call that was submitted elsewhere or earlier."""
+    """The result of a gather or parallel function that was pickled and then restored.
+
+    `Client.get_result` returns it for such a `DetachedResult`, also in another client. It polls
+    the history for the engines' parts, and joins them into one sequence as the original did.
+    """
 
 
 def reattached(

@@ -20,7 +20,12 @@ KINDS = ("stdout", "stderr")
 def show_outputs(
     tasks: Sequence[Mapping[str, Any]], groupby: GroupBy, *, result_only: bool
 ) -> None:
-    """Show the outputs of tasks, grouped by their type or by their engine."""
+    """Show here what tasks have printed and displayed, and then the values of their cells.
+
+    This implements `AsyncResult.display_outputs`. `tasks` has the metadata of each task. With
+    `groupby` "type", the stdout of all tasks comes first, then stderr, then the displays.
+    Otherwise it goes task by task. `result_only` shows only the values.
+    """
     if groupby not in ("type", "engine", "order"):
         raise ValueError(f"groupby must be 'type', 'engine' or 'order', not {groupby!r}")
     kinds = () if result_only else ("stdout", "stderr", "outputs")
@@ -43,7 +48,10 @@ def show_outputs(
 
 
 def show_bundle(bundle: dict[str, object], heading: str) -> object:
-    """Show one display: richly if this IPython can do so, and otherwise as text.
+    """Show a figure, table or value from a task: richly if IPython can, otherwise as text.
+
+    `bundle` has its representations by MIME type, such as "image/png" and "text/plain".
+    `heading` is printed before it, to say which engine it comes from.
 
     Returns
     -------
@@ -68,7 +76,12 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
 
 
 def _can_show(bundle: dict[str, object]) -> bool:
-    """Return whether IPython can show more of a display than its text."""
+    """Return whether the running IPython can render a task's display as more than plain text.
+
+    `bundle` has the display's representations by MIME type. A notebook renders any type, but a
+    terminal only those that the user has configured. If this is False, the caller prints the
+    plain text.
+    """
     shell = running_shell()
     kinds = bundle.keys() - {"text/plain"}
     # Terminals show only those kinds that the user has configured.
@@ -78,14 +91,22 @@ def _can_show(bundle: dict[str, object]) -> bool:
 
 
 def _in_colour(prompt: str) -> str:
-    """Return the prompt of a value in red, where IPython uses colours."""
+    """Return a label such as ``Out[0:1]:`` in red, or unchanged if IPython uses no colours.
+
+    The label precedes the value of a cell that ran on an engine, and so looks like IPython's
+    own output prompt.
+    """
     shell = running_shell()
     has_colours = getattr(shell, "colors", "nocolor").lower() != "nocolor"
     return f"\x1b[31m{prompt}\x1b[0m" if has_colours else prompt
 
 
 def is_one_line(text: str) -> bool:
-    """Return whether output fits behind its heading; a table needs lines of its own."""
+    """Return whether a task's output is a single line, not counting a final newline.
+
+    Such output is printed on the same line as its label, such as ``[stdout:0]``. Longer output
+    starts below the label, so that the rows of a table stay aligned.
+    """
     return "\n" not in text.removesuffix("\n")
 
 
@@ -104,11 +125,20 @@ class HeadedWriter:
 
     @property
     def is_at_line_start(self) -> bool:
-        """Whether both streams have ended their last line."""
+        """Whether the text last written to stdout and to stderr ended with a newline.
+
+        Only then may progress bars be drawn below the output, because they would otherwise
+        garble an unfinished line.
+        """
         return all(self._is_at_line_start.values())
 
     def write(self, kind: str, engines: object, text: str) -> None:
-        """Write to a stream; `engines` is the id of one engine, or a label for several."""
+        """Print a task's `text` to the stream `kind`, which is "stdout" or "stderr".
+
+        A label such as ``[stdout:0]`` comes first if the source has changed, so the user can
+        tell the engines' output apart. `engines` is the id of one engine, or a label for
+        several.
+        """
         if text:
             self._begin(kind, kind, engines, shares_line=is_one_line(text))
             streams.write(kind, text)
@@ -130,7 +160,11 @@ class HeadedWriter:
             handle.update(bundle, raw=True)
 
     def end_lines(self) -> None:
-        """End unfinished lines, so that something else can follow."""
+        """Write a newline to stdout and to stderr, if the stream's last line is unfinished.
+
+        Both are often the same terminal, where the next engine's label would otherwise appear
+        in the middle of a line.
+        """
         # Both are often the same terminal, where a heading must not follow a progress bar.
         for kind in KINDS:
             if not self._is_at_line_start[kind]:
@@ -152,7 +186,12 @@ class HeadedWriter:
     def _begin(
         self, kind: str, stream_kind: str, engines: object, *, shares_line: bool = False
     ) -> None:
-        """Write the heading of the output that follows, unless it is the current one."""
+        """Write a label such as ``[stdout:0]``, unless the previous output had the same one.
+
+        It tells the user where the following output comes from. `kind` and `engines` are its
+        two parts, and `stream_kind` is the stream to write it to. With `shares_line`, no
+        newline follows it.
+        """
         heading = f"[{kind}:{engines}] "
         if not self.has_headings or heading == self._heading:
             return

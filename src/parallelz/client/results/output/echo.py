@@ -86,7 +86,11 @@ class OutputEcho:
         self._more_cut_count = 0
 
     def add(self, submission: Submission, index: int) -> None:
-        """Write the output of a task that has ended, unless equal text has appeared."""
+        """Print here what the ended task at `index` in `submission` printed on its engine.
+
+        Callers that get only values, such as users of an executor, would otherwise not see it.
+        Text that another task has already printed is left out, unless this is the only copy.
+        """
         answer = submission.answers[index]
         if answer is not None and answer.outputs is not None:
             self.add_outputs(submission.task_id(index), answer.engine_id, answer.outputs)
@@ -94,7 +98,12 @@ class OutputEcho:
     def add_outputs(
         self, task_id: TaskId, engine_id: EngineId | None, outputs: Outputs
     ) -> None:
-        """Write the output of a task, unless equal text has appeared."""
+        """Print a task's stdout and stderr here, and in a notebook show its figures too.
+
+        `outputs` is what the engine captured while the task ran, which the user would otherwise
+        not see. Text that another task has already printed is left out, unless this is the only
+        copy.
+        """
         texts = outputs.shown or (outputs.stdout, outputs.stderr)
         for kind, text in zip(KINDS, texts, strict=True):
             self.add_text(task_id, engine_id, kind, text)
@@ -104,7 +113,12 @@ class OutputEcho:
     def add_text(
         self, task_id: TaskId, engine_id: EngineId | None, kind: str, text: str, offset: int = 0
     ) -> None:
-        """Write what a task has written to a stream, after `offset` earlier characters."""
+        """Print some of a task's output here, unless it is a repeat or over the rate limit.
+
+        `kind` is "stdout" or "stderr". `offset` is how many characters the task wrote to that
+        stream before `text`. The same text at the same offset counts as a repeat, so a message
+        that every task prints appears only once. `finish` reports what was left out.
+        """
         if not text:
             return
         key = (kind, offset, hash(text))
@@ -124,7 +138,12 @@ class OutputEcho:
     def add_displays(
         self, task_id: TaskId, engine_id: EngineId | None, displays: Sequence[Mapping[str, Any]]
     ) -> None:
-        """Show the figures and tables of a task; outside notebooks, only tables, as text."""
+        """Show here the figures and tables that a task has displayed on its engine.
+
+        Each of `displays` has its content by MIME type under "data". A notebook shows a limited
+        number for each call, so that a large map cannot flood it. Elsewhere, images are skipped
+        and the rest is printed as text. Widgets are left to `LiveEcho`.
+        """
         displays = [display for display in displays if WIDGET_VIEW not in display["data"]]
         if not is_notebook():
             for data in (display["data"] for display in displays):
@@ -147,7 +166,11 @@ class OutputEcho:
         self._cut.setdefault(task_id, "stdout")
 
     def finish(self) -> None:
-        """Say how many tasks' output was left out as repeated or too long, and start afresh."""
+        """Print a note on how many tasks' output was left out as repeated or too long.
+
+        Call it at the end of a call, so the user knows that output is missing, and how to get
+        what was cut. The counts and limits are then reset.
+        """
         if self._equal:
             tasks = counted(len(self._equal), "more task")
             write_news(f"(Repeated output of {tasks} is not shown.)\n")

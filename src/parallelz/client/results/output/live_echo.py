@@ -22,7 +22,11 @@ WIDGETS_COUNT_MAX = 20
 
 
 class _Task:
-    """What has been read of the output of one task."""
+    """The state that `LiveEcho` keeps for one running task between two reads of its output.
+
+    It says how much text was printed, and holds back what cannot be shown yet: unfinished lines
+    until they are complete, and figures until the task ends.
+    """
 
     def __init__(self, place: TaskRef) -> None:
         self.reader = OutputReader(place)
@@ -49,7 +53,12 @@ class LiveEcho:
         self._is_only_copy = is_only_copy
 
     def read(self, place: TaskRef, *, is_last: bool) -> None:
-        """Show the new output of a task; with `is_last`, also an unfinished line."""
+        """Print the complete lines that the task at `place` has written since the last call.
+
+        Call it repeatedly while the task runs, so the user sees its output live. Pass `is_last`
+        once the task has ended: that also prints an unfinished last line, shows its figures,
+        and forgets the task.
+        """
         task = self._tasks.get(place) or self._tasks.setdefault(place, _Task(place))
         task_id = place[0].task_id(place[1])
         if (new := task.reader.read()) is not None:
@@ -78,7 +87,11 @@ class LiveEcho:
             show_bundle(display["data"], "")
 
     def changing_lines(self) -> list[str]:
-        """Return the progress bars and the unfinished lines of the running tasks."""
+        """Return the progress bars and the unfinished lines of the running tasks.
+
+        They cannot be printed for good yet, so the caller redraws them below the other output.
+        They are sorted by engine, and have its label if headings are on.
+        """
         lines = []
         for task in sorted(self._tasks.values(), key=lambda each: each.engine_id):
             stdout, stderr = map(str.__add__, task.rests.values(), task.changing)

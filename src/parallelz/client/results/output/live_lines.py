@@ -15,10 +15,18 @@ _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 
 
 class TerminalLines:
-    """Draws lines at the bottom of the terminal. The cursor must be at the start of a line."""
+    """Shows changing lines, such as progress bars, below all other output in a terminal.
+
+    Each update replaces the previous lines, so they do not fill the screen. The cursor must be
+    at the start of a line.
+    """
 
     def show(self, lines: Sequence[str]) -> None:
-        """Replace the lines that are on display; at most `LINES_MAX` of the new ones appear."""
+        """Redraw the changing lines, such as progress bars, at the bottom of the terminal.
+
+        `lines` replace the previous ones, and an empty list erases them. They lose their
+        colours, and are cut to the terminal's size and to `LINES_MAX` lines.
+        """
         size = streams.terminal_size()
         lines = [_COLOUR.sub("", line) for line in shortened(lines, size.lines - 2)]
         footer.show(self, [line[: size.columns - 1] for line in lines])
@@ -32,11 +40,20 @@ class NotebookLines:
         self._handle: Any = None  # of IPython's display
 
     def show(self, lines: Sequence[str]) -> None:
-        """Replace the lines that are on display; at most `LINES_MAX` of the new ones appear."""
+        """Redraw the changing lines, such as tasks' progress bars, in the notebook's cell.
+
+        `lines` replace the previous ones in place, so that updates do not pile up, and an empty
+        list erases them. At most `LINES_MAX` lines appear.
+        """
         self.replace("\n".join(shortened(lines, LINES_MAX)))
 
     def replace(self, text: str, html: str = "") -> None:
-        """Show a text of any length in place of the previous one, or its `html` if given."""
+        """Replace the content of this notebook display with `text`, or with `html` if given.
+
+        A progress bar is updated in place this way. The first call creates the display, and an
+        empty text clears it. Nothing happens if `text` is unchanged. Unlike `show`, this does
+        not limit the number of lines.
+        """
         if text == self._shown:
             return
         from IPython.display import display

@@ -18,7 +18,12 @@ LATE_MARK = "\n... from the characters that were left out above ...\n"
 
 
 class NewOutput(NamedTuple):
-    """The output of a task since the last read."""
+    """What a task has printed and displayed since the last read, and is yet to be shown.
+
+    `texts` has the new stdout and stderr. `displays` has new or changed figures and tables,
+    each with its position among the task's displays. `changing` has the lines of both streams
+    that may still be redrawn, such as progress bars.
+    """
 
     engine_id: EngineId
     texts: tuple[str, str]  # of stdout and stderr
@@ -27,7 +32,11 @@ class NewOutput(NamedTuple):
 
 
 class OutputReader:
-    """Reads the output of one task piece by piece. If the task is retried, it starts over."""
+    """Reads the output of one task piece by piece, so it can be shown while the task runs.
+
+    It remembers what it has returned, so no text or figure is shown twice. If the task is
+    retried, it starts over with the output of the new attempt.
+    """
 
     def __init__(self, place: TaskRef) -> None:
         self._submission, self._index = place
@@ -36,7 +45,11 @@ class OutputReader:
         self._run = 0
 
     def read(self) -> NewOutput | None:
-        """Return what is new since the last call; None if nothing has arrived yet."""
+        """Return the text and displays that the task has produced since the last call.
+
+        Callers poll this to show output while the task runs, without repeating any. It does not
+        wait, and returns None if the task has neither sent output nor ended.
+        """
         answer = self._submission.answers[self._index]
         live = None if self._submission.live is None else self._submission.live.get(self._index)
         if answer is not None and live is None:
@@ -78,7 +91,11 @@ class _StreamReader:
         self._missed: list[range] = []
 
     def read(self, stream: StreamText) -> str:
-        """Return the new text, with a marker wherever some is missing."""
+        """Return the text that a task has added to its stdout or stderr since the last read.
+
+        `stream` is what has arrived so far, and may have gaps, which appear as markers. The
+        gaps are remembered, so that `finish` can supply their text if the final output has it.
+        """
         start, self._position = self._position, max(self._position, stream.length)
         self._missed += (k for k in stream.between(start, stream.length) if type(k) is range)
         return stream.after(start)

@@ -60,7 +60,11 @@ class OutputStream:
             self._lines.show([])
 
     def _note(self, submission: Submission, index: int) -> None:
-        """Have new output of a task shown. The thread that drives the connection calls this."""
+        """Schedule the printing of new output from the task at `index` in `submission`.
+
+        The thread that receives messages calls this, and should not be held up by printing. So
+        the thread for callbacks does that. Tasks that this stream does not show are ignored.
+        """
         if (submission, index) in self._readers:
             self._callbacks.call(partial(self._show, (submission, index)))
 
