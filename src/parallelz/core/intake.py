@@ -138,9 +138,11 @@ class Intake:
             self._admit(batch)
 
     def takes_whole(self, event: SubmitMap, source: SessionId) -> bool:
-        """Whether the tasks of a map can be in the same batch, because all of them are alike.
+        """Return whether the tasks of a submitted map can be scheduled together in batches.
 
-        If so, their `Batch.origin` is the number of the first of them.
+        That is much cheaper than one by one, but the tasks must be alike: for example, none has
+        its own options, and no abort covers only some of them. If so, their `Batch.origin` is
+        the number of the first of them.
         """
         first, end = event.first_number, event.first_number + len(event.items)
         return not (
@@ -165,7 +167,12 @@ class Intake:
             self._warn(source, text)
 
     def _admit(self, batch: Batch) -> None:
-        """Make tasks wait for their dependencies, or queue them for an engine."""
+        """Make tasks wait for their dependencies, or queue them for an engine.
+
+        Every new task enters scheduling here, at once or after it was held back because of a
+        controller restart. A task that can never run, such as one for an engine that is gone,
+        ends with an error instead.
+        """
         if batch.options is not None:
             self._admit_with_options(batch, batch.options)
         elif batch.engine_ids is None:
@@ -202,7 +209,12 @@ class Intake:
                 self._warn(batch.session_id, text)
 
     def _waits_of(self, task: Batch, options: TaskOptions) -> list[Wait]:
-        """Start waiting for everything that a task depends on; return these waits."""
+        """Register what a new task must wait for; return one `Wait` for each condition.
+
+        The conditions are the tasks in its options `after` and `follow`, and those whose
+        results are its arguments. The history is asked about dependencies that the scheduler
+        does not know, because they may have ended long ago.
+        """
         waits: list[Wait] = []
         unknown: list[TaskId] = []
         after, follow = options.after, options.follow
@@ -290,13 +302,22 @@ class Intake:
             self._board.settle(self._board.waits, task_id, news)
 
     def take_value(self, event: ValueProvided) -> None:
-        """Record that an input value has arrived, or that no peer has it."""
+        """Tell waiting tasks that a result that they need has arrived, or that no peer has it.
+
+        A task may take the result of an ended task as an argument, and its client is then asked
+        to send that result. With this answer, the task stops waiting for it, or fails if it is
+        lost.
+        """
         how = "ended well" if event.is_held else event.loss or "has no value any more"
         news = News(event.task_id, how, event.is_held)
         self._board.settle(self._board.fetches, event.task_id, news)
 
     def await_inputs(self, event: InputLost) -> None:
-        """Take back from its engine a task whose input is lost, and the tasks behind it."""
+        """Recall a task from its engine because an input was lost on its way there.
+
+        The task can then wait at the controller until that input is available again. The tasks
+        that are queued behind it on the engine are recalled, too.
+        """
         task = self._tasks.find(event.task_id)
         if task is not None and task.engine_id is not None and task.placed_count == event.run:
             engine = self._roster.engines[task.engine_id]

@@ -11,18 +11,31 @@ _RETRIES = "To run such tasks again on other engines, pass retries=2 to parallel
 
 
 def is_host_loss(death: EngineDied) -> bool:
-    """Return whether an engine has ended with its host, job or login, and not by a crash."""
+    """Return whether an engine has ended with its host, job or login, and not by a crash.
+
+    Such a loss, like the preemption of a batch job, is not the fault of the running task. So a
+    task with `host_retries` can run again without using up an ordinary retry.
+    """
     # A batch system sends SIGTERM, or kills the supervisor, too, which reports all crashes.
     return death.is_terminated or death.started_count < 0
 
 
 def repetition_notice(loss: str) -> str:
-    """Return the warning that a cached map repeats items; `loss` says which engine was lost."""
+    """Return the warning that a cached map runs items again because their host was lost.
+
+    Otherwise the user would not expect an item to start twice without having asked for retries.
+    `loss` is the sentence that says which engine was lost, and why.
+    """
     return f"the cached map repeats the items that were lost with their host or job: {loss}"
 
 
 def repetitions_note(count: int) -> str:
-    """Return a line for the error of a task that has used `count` of its `host_retries`."""
+    """Return a line for a task's error that says how often it was already repeated.
+
+    `count` is how many times the task has run again because its host or batch job was lost (see
+    `host_retries`). The line tells the user that this loss is not the first. It is "" if
+    `count` is 0.
+    """
     if not count:
         return ""
     return f"\nThe item was already repeated {counted(count, 'time')} for a lost host or job"

@@ -17,6 +17,9 @@ BATCH_COUNT_MAX = 16_384
 class _ClientTasks:
     """The unfinished batches of one client, found by the number of any of their tasks.
 
+    A batch is a run of consecutively numbered tasks. Only its first number is indexed, so a
+    large map needs no entry for each task.
+
     Attributes
     ----------
     batches
@@ -65,7 +68,10 @@ class _ClientTasks:
 
 
 class LiveTasks:
-    """The live batches of all clients.
+    """The scheduler's index of all tasks that have not ended (*live* tasks), by client.
+
+    Consecutive tasks that are alike are stored as one *batch*, so a large map costs little. A
+    batch is split when some of its tasks go their own way, for example to another engine.
 
     ``len`` is the number of tasks, and ``in`` tests whether a task with this id is live.
     """
@@ -81,25 +87,45 @@ class LiveTasks:
         return self.find(task_id) is not None
 
     def clients(self) -> list[SessionId]:
-        """Return the clients that have live tasks."""
+        """Return the session ids of the clients that have unfinished tasks.
+
+        Such a client still uses the cluster, even if it has disconnected, and is affected if
+        there are no engines.
+        """
         return [session_id for session_id, client in self._clients.items() if client.batches]
 
     def batches(self) -> list[Batch]:
-        """Return all batches, by client and number."""
+        """Return all unfinished tasks as batches, by client and then by task number.
+
+        This visits every batch, so it is for reports such as the queue status, not for placing
+        tasks.
+        """
         return [batch for session_id in self._clients for batch in self.of(session_id)]
 
     def of(self, session_id: SessionId) -> list[Batch]:
-        """Return the batches of a client, by number."""
+        """Return the unfinished tasks of one client as batches, sorted by task number.
+
+        The list is a copy, so the caller may end or split batches meanwhile, as when a client
+        aborts all of its tasks.
+        """
         client = self._clients.get(session_id)
         return [] if client is None else [batch for _, batch in sorted(client.batches.items())]
 
     def by_arrival(self, session_id: SessionId) -> Iterable[Batch]:
-        """Return the batches of a client in the order in which they arrived or were split."""
+        """Return a client's unfinished batches in the order they arrived or were split.
+
+        Unlike `of`, this neither sorts nor copies, so a search that stops early is cheap. No
+        batch may be added, split or removed during the iteration.
+        """
         client = self._clients.get(session_id)
         return () if client is None else client.batches.values()
 
     def add(self, batch: Batch) -> None:
-        """Add a batch of new tasks, `BATCH_COUNT_MAX` at most."""
+        """Register a batch of newly submitted tasks, so that each can be found by its id.
+
+        The tasks count as unfinished until `remove` is called. The batch must have at most
+        `BATCH_COUNT_MAX` tasks, because a lookup searches no further back.
+        """
         client = self._clients.get(batch.session_id)
         if client is None:
             client = self._clients[batch.session_id] = _ClientTasks()
@@ -107,7 +133,11 @@ class LiveTasks:
         self._count += batch.count
 
     def remove(self, batch: Batch) -> None:
-        """Remove a batch whose tasks have ended."""
+        """Remove a batch whose tasks have ended from the index of unfinished tasks.
+
+        Its tasks can then not be found or counted. After a client's last batch, its entry is
+        deleted, too, to free the memory.
+        """
         client = self._clients[batch.session_id]
         client.remove(batch)
         if not client.batches:
@@ -117,17 +147,29 @@ class LiveTasks:
     # -- finding ---------------------------------------------------------------------------
 
     def find(self, task_id: TaskId) -> Batch | None:
-        """Return the batch that a task belongs to, if the task is live."""
+        """Return the batch that contains a task; None if the task has ended or is unknown.
+
+        Messages name single tasks by id, but the scheduler keeps their state in batches of
+        consecutive tasks. So the result may contain other tasks, too; `alone` splits them off.
+        """
         parsed = parse_task_id(task_id)
         return None if parsed is None else self.at(*parsed)
 
     def at(self, session_id: SessionId, number: int) -> Batch | None:
-        """Return the batch with this task of a client, if the task is live."""
+        """Return the batch that contains a client's task `number`; None if it is not live.
+
+        A task is live from its arrival until it ends. This is like `find`, but needs no task
+        id, which saves building and parsing a string for each task of a range.
+        """
         client = self._clients.get(session_id)
         return None if client is None else client.at(number)
 
     def are_on(self, engine_id: EngineId, session_id: SessionId, numbers: range) -> bool:
-        """Return whether all of these tasks are live, and placed on this engine."""
+        """Return whether a client's tasks `numbers` are all unfinished and on this engine.
+
+        If so, the engine's report of their results can be handled as a whole. Otherwise some
+        may be from before a controller restart, and each result must be examined on its own.
+        """
         number = numbers.start
         while number < numbers.stop:
             batch = self.at(session_id, number)
@@ -139,7 +181,12 @@ class LiveTasks:
     # -- splitting -------------------------------------------------------------------------
 
     def split(self, batch: Batch, count: int) -> Batch:
-        """Split a batch behind its first `count` tasks; return the batch of the others."""
+        """Split a batch behind its first `count` tasks; return the batch of the others.
+
+        All tasks of a batch share one state, so it must be split before a part can be treated
+        differently, such as the tasks that a lost engine had started. `batch` keeps the first
+        tasks, and both parts can be found by task id.
+        """
         rest = batch.split(count)
         self._clients[batch.session_id].add(rest)
         return rest
@@ -161,14 +208,22 @@ class LiveTasks:
         return batch
 
     def alone(self, batch: Batch, task_id: TaskId) -> Batch:
-        """Split the task `task_id` off its batch, and return it as a batch of one."""
+        """Split the task `task_id` off its batch, and return it as a batch of one.
+
+        All tasks of a batch share one state. After this, the task can fail, be retried or be
+        cancelled without affecting its neighbours.
+        """
         if batch.count == 1:
             return batch
         number = number_of(task_id)
         return self.cut(batch, number, number + 1)
 
     def apart(self, batch: Batch) -> list[Batch]:
-        """Split a batch into its tasks."""
+        """Split a batch into batches of one task each, and return them in order.
+
+        All tasks of a batch share one state, so this is needed before each gets its own fate:
+        for example after a controller restart, when the client already has some of the results.
+        """
         tasks = [batch]
         while tasks[-1].count > 1:
             tasks.append(self.split(tasks[-1], 1))

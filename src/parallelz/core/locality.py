@@ -63,7 +63,11 @@ class Locality:
         return is_free and is_large and engine.id in self._roster.lane_of(sibling).engines
 
     def _is_full(self, engine: Engine, task: Batch) -> bool:
-        """Return whether an engine's host lacks room for the result of a task with `keep`."""
+        """Return whether an engine's host lacks room for the result of a task with `keep`.
+
+        With that option, a large result stays on the host that computes it, so the task should
+        run on another host. The size is estimated from the function's latest such result.
+        """
         site = self._locations.sites.get(engine.site)
         if site is None or task.options is None or not task.options.keep:
             return False
@@ -110,11 +114,20 @@ class Locality:
             task.home, self.due_s = best.site, now_s + PERIOD_S
 
     def must_fetch(self, task: Batch) -> bool:
-        """Return whether the host for which a task waits lacks some of its large inputs."""
+        """Return whether the host for which a task waits lacks some of its large inputs.
+
+        Its engine would then be idle during a transfer, so in the queue this task does not pass
+        others that also have inputs. An input that is already on its way counts as present.
+        """
         return missing_bytes(self._inputs_of(task), task.home) > 0
 
     def _first_at(self, lane: Lane, site: str) -> Batch | None:
-        """Return the first ready task that waits for the host `site` and has a lane's needs."""
+        """Return the first ready task that waits for the host `site`; None if there is none.
+
+        Only tasks that otherwise have the needs of the queue `lane` count. A host with such a
+        task has work whose data is already there, so it is a worse choice for a task whose data
+        must move.
+        """
         own = self._roster.lanes.get(lane.needs._replace(site=site)) if site else None
         return None if own is None else own.queue.head()
 
@@ -201,7 +214,11 @@ class Locality:
         return max(left_s + (lane.queue.count - 1) * each_s / len(engines), waited_s)
 
     def _left_s(self, engine: Engine, now_s: float) -> float:
-        """Return how long an engine should need for the tasks that it has."""
+        """Estimate how many seconds an engine needs for its running and queued tasks.
+
+        This tells how long a task would wait for that engine, which is weighed against moving
+        its data elsewhere. An overdue task is expected to go on for as long as it is overdue.
+        """
         current = engine.current
         if current is None:
             return 0.0
@@ -212,7 +229,11 @@ class Locality:
         return [] if task.options is None else self._locations.inputs(task.options.inputs)
 
     def _near(self, values: Sequence[Value], lane: Lane) -> list[Engine]:
-        """Return the engines of a lane whose hosts have or are fetching any of these values."""
+        """Return the engines of a queue whose hosts have or are fetching any of these values.
+
+        `values` are a task's large inputs, so these engines could run it with fewer transfers
+        than others. Engines that are reserved for actors are left out.
+        """
         sites = {site: None for value in values for site in (*value.copies, *value.arriving)}
         found = (engine for site in sites for engine in self._roster.by_site.get(site, ()))
         return [e for e in found if e.id in lane.engines and e.id not in lane.spared]

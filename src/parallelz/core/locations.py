@@ -61,16 +61,28 @@ class Site:
 
     @property
     def load_bytes(self) -> int:
-        """The bytes of all values that this site has or is fetching."""
+        """The bytes of all large values that this host or client has or is fetching.
+
+        Incoming values count, so that several transfers are not planned into the same free
+        space. A value that must move goes to the host with the least load.
+        """
         return self.held_bytes + self.arriving_bytes
 
     @property
     def is_overfull(self) -> bool:
-        """Whether the site holds more bytes than it should since it last ran out of room."""
+        """Whether the site has or is fetching more bytes than when it last ran out of room.
+
+        Such a host wants to delete copies itself, so a host with room must not rely on them
+        when it drops its own spare copies.
+        """
         return self.load_bytes > self.full_bytes
 
     def reaches(self, source: Site) -> bool:
-        """Return whether this site can read values from `source` without the controller."""
+        """Return whether this site can download large values directly from `source`.
+
+        Only a host's depot can, if `source` has an address and no attempt to connect to it has
+        failed. Otherwise the controller must relay the bytes, so other sources are preferred.
+        """
         return self.kind == "depot" and bool(source.url) and source.id not in self.unreachable
 
 
@@ -190,7 +202,11 @@ class Locations:
         self._replan_around(site)
 
     def suspend(self, site: Site) -> None:
-        """Note that a depot or client is disconnected, and fetch its values from elsewhere."""
+        """Note that a host or client (`site`) is disconnected, but may come back.
+
+        Transfers of large values that read from it switch to other sources, or wait. Unlike
+        after `close`, its copies are remembered, so a short outage loses no value.
+        """
         site.is_away = True
         self._replan_around(site)
 
@@ -245,7 +261,12 @@ class Locations:
             self._drop(value, site)
 
     def add_copy(self, value: Value, site: Site) -> None:
-        """Note that a host or client (`site`) has a complete copy of a large value."""
+        """Note that a host or client (`site`) has a complete copy of a large value.
+
+        This ends the transfer there, and the value does not count as lost any more. The
+        controller is notified so that tasks which wait for it can continue, and transfers
+        without a source get one.
+        """
         if site.id in value.copies:
             return
         self._end_transfer(value, site)
@@ -269,7 +290,11 @@ class Locations:
             self._drop(value, site)  # again, because a new depot has not got the order
 
     def evict(self, value: Value, site: Site) -> None:
-        """Delete the copy of a large value on a host or client, or stop its transfer there."""
+        """Delete the copy of a large value on a host or client, or stop its transfer there.
+
+        This frees the space of one copy while the value itself may still be needed. Transfers
+        that read from that copy get other sources. If it was the last copy, the value is lost.
+        """
         self._drop(value, site)
         self._replan(value)
 
@@ -357,7 +382,12 @@ class Locations:
             del self._moving[value.key]
 
     def _replan(self, value: Value, loss: str = FREED) -> None:
-        """Choose new sources for all transfers of a value, or note that it is lost."""
+        """Choose new sources for all transfers of a large value, after its copies changed.
+
+        Otherwise a host might wait for a source that is gone. If no complete copy is left, the
+        transfers are cancelled and the value is marked as lost, with `loss` as the explanation
+        for users.
+        """
         transfers = list(value.arriving.values())
         if not (value.copies or value.loss or self.is_recovering):
             value.loss = loss
@@ -477,7 +507,11 @@ class Locations:
         return state
 
     def left_to_controller(self, site: Site) -> list[Value]:
-        """Return the values of a leaving host whose only safe copy is the controller's."""
+        """Return the values of a leaving host whose only safe copy is the controller's.
+
+        No other host that stays has them. The controller saves these results to disk, so that
+        they do not depend on its memory once the host `site` is gone.
+        """
         return [
             value
             for value in site.values.values()
@@ -496,12 +530,21 @@ class Locations:
     # -- questions -------------------------------------------------------------------------
 
     def inputs(self, task_ids: Iterable[TaskId]) -> list[Value]:
-        """Return those results of these tasks that are tracked as large values."""
+        """Return the records of the large values among the results of these tasks.
+
+        Given the tasks whose results another task takes as arguments, this tells which hosts
+        have its data, so that it can run near them. Small results are not tracked, and are left
+        out.
+        """
         return [self.results[task_id] for task_id in task_ids if task_id in self.results]
 
     @property
     def has_transfers(self) -> bool:
-        """Whether any copy is on its way."""
+        """Whether any large value is being copied to a host, a client or the controller.
+
+        While hosts that are about to leave hand over their data, the controller waits until
+        this is false before it checks their progress again.
+        """
         return bool(self._moving)
 
 
@@ -512,12 +555,20 @@ def _unplan(transfer: Transfer) -> None:
 
 
 def stays(site: Site) -> bool:
-    """Return whether copies at `site` are safe: it is no client, and is not leaving or away."""
+    """Return whether a copy of a large value at `site` can be relied on to stay available.
+
+    That is so for the controller, and for a host that is connected and not about to leave;
+    never for a client. A leaving host must move every value that has no such copy.
+    """
     return site.kind != "client" and not (site.is_leaving or site.is_away)
 
 
 def missing_bytes(values: Iterable[Value], site_id: str) -> int:
-    """Return how many bytes of these values a host neither has nor is fetching."""
+    """Return how many bytes of these values a host neither has nor is fetching.
+
+    For a task's large inputs, that is the additional transfer that running it on the host
+    `site_id` would cost. The scheduler prefers the host for which it is smallest.
+    """
     return sum(
         v.nbytes for v in values if site_id not in v.copies and site_id not in v.arriving
     )

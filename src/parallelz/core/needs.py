@@ -74,7 +74,12 @@ class Needs(NamedTuple):
         return " and ".join(parts) or "is there"
 
     def is_offered_by(self, engine: EngineInfo | Offer) -> bool:
-        """Return whether an engine has these labels and resources."""
+        """Return whether an engine has all required labels, and enough of each resource.
+
+        For example, a task that needs 2 of the resource "gpu" fits an engine with 4. `engine`
+        may also be an `Offer`, which describes an engine that is lost or expected, to tell
+        whether tasks should wait for it. The other needs are not checked.
+        """
         return set(self.labels) <= set(engine.labels) and all(
             engine.resources.get(name, 0.0) >= amount for name, amount in self.resources
         )

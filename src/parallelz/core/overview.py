@@ -62,7 +62,12 @@ def overview(
 def _queues(
     scheduler: Scheduler, now_s: float, client_of: Callable[[SessionId], str]
 ) -> tuple[int, list[Queue]]:
-    """Return how many tasks are queued at the controller, and the longest of their queues."""
+    """Return how many tasks are queued at the controller, and the longest of their queues.
+
+    The queues are rows in the cluster's overview, one for each client and set of needs. Each
+    says how many tasks wait, which functions they call, and why they are not running.
+    `client_of` returns the displayed name of a client.
+    """
     roster = scheduler.roster
     engines = roster.engines.values()
     counts: Counter[tuple[str, SessionId]] = Counter()
@@ -99,7 +104,12 @@ def _queues(
 
 
 def _calls(batch: Batch | None, function_of: Callable[[Batch], str]) -> str:
-    """Name the functions and labels in a queue, from this batch on."""
+    """Return a short list of the functions that wait in a queue, such as "fit, plot".
+
+    It tells the reader of the cluster's overview what is queued. `batch` is the first in the
+    queue, and `function_of` returns a batch's function name. Labels are included. Only the
+    front of the queue is read, and "..." stands for further names.
+    """
     names: dict[str, None] = {}
     for _ in range(BATCHES_NAMED_MAX):
         if batch is None:

@@ -22,7 +22,12 @@ TRIES_MAX = 8
 
 
 class Candidate(Protocol):
-    """The attributes of an engine by which a load-balancing scheme may choose it for a task."""
+    """The attributes of an engine by which a load-balancing scheme may choose it for a task.
+
+    A scheme, also one that a user writes, sees an engine only through this protocol: its id,
+    how much room it has (`rank`), the expected seconds of its work, and how recently it got a
+    task.
+    """
 
     id: EngineId
     rank: int  # how much room it has
@@ -71,7 +76,11 @@ class Room(ABC):
 
 
 class LeastLoad(Room):
-    """Chooses the engine with the least load; among equals, the one that has waited longest."""
+    """The default load-balancing scheme: the next task goes to the least loaded engine.
+
+    Among equals, it chooses the one that has waited longest. Engines are grouped by load, so a
+    choice stays fast with thousands of them.
+    """
 
     def __init__(self, draw: Draw) -> None:
         super().__init__(draw)
@@ -79,7 +88,12 @@ class LeastLoad(Room):
         self._lowest = 0  # all lower ranks are empty
 
     def move(self, engine: Candidate, old: int, new: int) -> None:
-        """File an engine under its `new` rank, which grows with its load; -1 removes it."""
+        """Move an engine from the group for its `old` rank to the one for its `new` rank.
+
+        The rank is 0 for an idle engine and grows with the load; -1 means no room for a task,
+        and is in no group. With these groups, `choose` finds the least loaded engine without
+        looking at all engines.
+        """
         if old >= 0:
             del self._by_rank[old][engine.id]
         if new >= 0:
@@ -121,7 +135,12 @@ class _Listing(Room):
         self._idle: list[_Entry] = []
 
     def move(self, engine: Candidate, old: int, new: int) -> None:
-        """Update the lists after an engine's rank has changed; 0 is idle, and -1 is full."""
+        """Update the lists of available and of idle engines after an engine's load changed.
+
+        `old` and `new` are its ranks: 0 is idle, higher is busier, and -1 means no room for a
+        task. The lists stay sorted by last use, so that `choose` can pick an engine by
+        position, without a search.
+        """
         if old >= 0:
             entry = self._entries.pop(engine.id)
             for listed in (self._all,) if old else (self._all, self._idle):
@@ -145,14 +164,21 @@ class _Listing(Room):
 
 
 class Lru(_Listing):
-    """Chooses the least recently used engine, whatever its load."""
+    """The load-balancing scheme "lru": a task goes to the least recently used engine.
+
+    So the engines that have room take turns, as in round robin, however loaded they are.
+    """
 
     def __init__(self, draw: Draw) -> None:
         super().__init__(lambda count: 0)  # always the first in the list
 
 
 class PlainRandom(_Listing):
-    """Chooses any engine at random."""
+    """The load-balancing scheme "plainrandom": a task goes to a random engine with room.
+
+    All such engines are equally likely, whatever their load. The schemes that draw at random
+    and then compare loads build on it.
+    """
 
 
 class TwoBin(PlainRandom):
@@ -174,7 +200,11 @@ class TwoBin(PlainRandom):
 
 
 class Weighted(PlainRandom):
-    """Chooses at random, with a probability proportional to 1 / (1 + rank)."""
+    """The load-balancing scheme "weighted": a random choice that favours less busy engines.
+
+    An engine's chance to get the next task is proportional to 1 / (1 + rank). The rank is 0 for
+    an idle engine, and grows with the load.
+    """
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
         """Return a random engine with room, preferring less loaded ones; None if there is none.
@@ -192,7 +222,11 @@ class Weighted(PlainRandom):
 
 
 class Pure(PlainRandom):
-    """Chooses at random and refuses dependencies: the simplest possible scheduler."""
+    """The load-balancing scheme "pure", the simplest: random engines, and no dependencies.
+
+    Each task goes to a random engine with room. A task that is submitted with `after` or
+    `follow` fails with an error.
+    """
 
     has_dependencies = False
 
@@ -208,5 +242,9 @@ SCHEMES: dict[str, type[Room]] = {
 
 
 def scheme_named(name: str) -> type[Room]:
-    """Return the class of a built-in scheme; UnknownScheme if there is none with that name."""
+    """Return the class of the built-in load-balancing scheme with a name such as "lru".
+
+    This turns the user's setting into the class that chooses an engine for each task. Raise
+    `UnknownScheme` if there is none with that name.
+    """
     return SCHEMES[to_built_in_scheme(name)]

@@ -46,7 +46,11 @@ class Tally:
         self.mark = self.next_mark = (0.0, 0)
 
     def begin(self, now_s: float) -> None:
-        """Start measuring the elapsed time when the first task reaches an engine."""
+        """Start the clock of this progress bar, because a task has reached an engine.
+
+        Only the first call counts. So the elapsed time and the rate leave out how long the
+        first task was queued. For a map, this also starts the clock of its function.
+        """
         if self.began_s is None:
             self.began_s = now_s
             self.mark = self.next_mark = (now_s, self.total - self.left_count)
@@ -54,7 +58,11 @@ class Tally:
                 self.parent.begin(now_s)
 
     def time_left_s(self, now_s: float) -> float | None:
-        """Return how long the rest should take at the recent rate; None if unknown."""
+        """Estimate the seconds until all tasks of this progress bar have finished.
+
+        The estimate follows from the rate at which tasks have finished recently. Return None if
+        none has finished yet, or if the predicted end has passed.
+        """
         since_s, earlier_count = self.mark
         count = self.total - self.left_count - earlier_count
         if self.began_s is None or count <= 0:
@@ -64,7 +72,12 @@ class Tally:
 
 
 class Tallies:
-    """The progress counts of all unfinished functions and maps, and of the latest finished."""
+    """Counts submitted and finished tasks by function and by map, for progress bars.
+
+    It keeps a `Tally` for every function and map with unfinished tasks, but only for the latest
+    finished ones, so that its memory is bounded. Reporting the progress needs no scan of the
+    tasks.
+    """
 
     def __init__(self) -> None:
         self._functions: dict[str, Tally] = {}
@@ -131,7 +144,11 @@ class Tallies:
         return tally
 
     def finish(self, tally: Tally, status: str, count: int, now_s: float) -> None:
-        """Count tasks that have finished."""
+        """Advance the progress bar `tally` by `count` tasks that have ended with `status`.
+
+        `tally` is what `add` returned for them. The bar of a map also advances that of its
+        function. After its last task, a bar is listed among the finished ones.
+        """
         tally.left_count -= count
         tally.ended[status] = tally.ended.get(status, 0) + count
         tally.last_s = now_s
@@ -189,7 +206,11 @@ class Tallies:
 
 
 def _may_be_of_map(message: SubmitMessage) -> bool:
-    """Whether a message may come from a map, whose items with large buffers travel alone."""
+    """Return whether submitted tasks may belong to a map, which gets its own progress bar.
+
+    A single task with buffers counts, too, because a map sends each item with large buffers in
+    a message of its own.
+    """
     if isinstance(message, SubmitTask):
         return message.frame_count > 0
     return isinstance(message, SubmitMap) and not message.times_s

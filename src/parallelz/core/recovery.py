@@ -60,7 +60,11 @@ LOST = "it ended before the controller was restarted, and its result was not kep
 
 
 class Claim(NamedTuple):
-    """An engine's report that it has started a task which the restarted controller lacks."""
+    """An engine's report that it has started a task which the restarted controller lacks.
+
+    It is kept until the client sends that task again, so that the task does not run twice.
+    `session_id` identifies the engine, and `run` is the number of the attempt.
+    """
 
     session_id: SessionId
     run: int
@@ -68,13 +72,21 @@ class Claim(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """A lost engine for which it is unknown which tasks it had started."""
+    """An engine that was lost around a controller restart without saying what it had started.
+
+    Every task that it may have had must count as started, so that none runs twice unasked. Such
+    a task uses up a retry, or fails with `error`.
+    """
 
     engine: EngineInfo
     error: ErrorInfo
 
     def may_have_had(self, task: Batch) -> bool:
-        """Return whether a task may have been placed on the engine."""
+        """Return whether the lost engine may have got a task before the controller's restart.
+
+        It may if the task's targets, labels and resources allow that engine. The task may then
+        have started, so it must not run again without a retry.
+        """
         targets: Sequence[EngineId] | None = task.engine_ids
         if targets is None and task.options is not None:
             targets = task.options.engine_ids
@@ -83,7 +95,11 @@ class Loss(NamedTuple):
 
 
 class NumberRanges:
-    """A set of task numbers, given as ranges of first and last number."""
+    """A set of task numbers, stored compactly as ranges of first and last number.
+
+    After a controller restart, it holds the tasks whose results a client still awaits, which
+    may be millions. For example, ``[(1, 3), (7, 7)]`` contains 1, 2, 3 and 7.
+    """
 
     def __init__(self, ranges: Sequence[tuple[int, int]]) -> None:
         self._ranges = sorted(ranges)
@@ -92,7 +108,11 @@ class NumberRanges:
         return self.covers(number, number + 1)
 
     def covers(self, number: int, end: int) -> bool:
-        """Return whether one range has all numbers from `number` to before `end`."""
+        """Return whether one range has all task numbers from `number` to before `end`.
+
+        This tells with one search that a client still awaits a whole batch of tasks, so that
+        the batch need not be split and checked task by task.
+        """
         place = bisect_right(self._ranges, (number, float("inf"))) - 1
         return place >= 0 and end - 1 <= self._ranges[place][1]
 
@@ -135,7 +155,12 @@ class Recovery:
 
     @property
     def is_holding(self) -> bool:
-        """Whether tasks must wait until it is known what has started."""
+        """Whether all tasks are held back, because the controller has just restarted.
+
+        This lasts until the history is loaded, clients have had time to return, and each
+        earlier engine has reported its tasks or is known to be gone. A task that was placed
+        sooner might run twice.
+        """
         return self._is_loading or self._waits_for_clients or bool(self._absent)
 
     def why(self, task: Batch) -> str:
@@ -211,7 +236,11 @@ class Recovery:
         return True
 
     def _held_task(self, task_id: TaskId) -> Batch | None:
-        """Return a task as a batch of one if it waits for the recovery; otherwise None."""
+        """Return a task if it is held back after a controller restart; otherwise None.
+
+        It is split off into a batch of one, so that an engine's report about it, such as that
+        it has started or finished, does not affect the other tasks of its batch.
+        """
         batch = self._board.tasks.find(task_id)
         if batch is None or batch.hold is None or batch.state is not WAITING:
             return None
@@ -230,7 +259,12 @@ class Recovery:
             yield from self._split_if_answered(batch)
 
     def _split_if_answered(self, batch: Batch) -> list[Batch]:
-        """Return a batch if its client awaits all of its tasks, and otherwise each task."""
+        """Split a batch into single tasks if its client already has some of their results.
+
+        After a controller restart, those tasks must not run again, but the others must, so each
+        needs its own decision. If the client awaits all, or has not said which, return a list
+        with only the batch.
+        """
         awaited = self._awaited.get(batch.session_id)
         is_alike = awaited is None or awaited.covers(batch.number, batch.end)
         return [batch] if is_alike else self._board.tasks.apart(batch)
@@ -289,7 +323,11 @@ class Recovery:
         return True
 
     def _is_over_for(self, task: Batch) -> bool:
-        """End a task from before the restart that must not run again; return whether it did."""
+        """End a task from before the restart that must not run again; return whether it did.
+
+        It must not if its client already has the result, or if a lost engine may have started
+        it and it has no retry left. If it has one, that is used up.
+        """
         return self._end_if_answered(task) or self._end_if_in_doubt(task)
 
     def _end_if_in_doubt(self, task: Batch) -> bool:
@@ -333,7 +371,12 @@ class Recovery:
     # -- engines ---------------------------------------------------------------------------
 
     def _take_back(self, event: EngineReturned, source: SessionId) -> None:
-        """Handle the report of a returned engine about the tasks that it has started."""
+        """Handle the report of an engine, back after a controller restart, about its tasks.
+
+        The tasks that it has started are assigned to it, so that they do not run a second time
+        elsewhere. Unknown ones are remembered until their client sends them again. If its
+        running task has ended or moved on, the engine is told to stop it.
+        """
         engine = self._roster.by_session.get(source)
         if engine is None:
             return
@@ -364,7 +407,9 @@ class Recovery:
     def _has_come_from(self, task: Batch, run: int) -> bool:
         """Take a task off its engine if another engine has reported the later attempt `run`.
 
-        Return whether that was the case.
+        After a controller restart, two engines may report the same task, because it was
+        retried. The later attempt counts. Return True if `run` is that one, so that the caller
+        can assign the task to the reporting engine.
         """
         if task.state is not PLACED or task.placed_count >= run:
             return False
@@ -384,13 +429,19 @@ class Recovery:
         self.is_needed = True
 
     def is_claimed(self, task_id: TaskId) -> bool:
-        """Whether an engine has started or finished a task that is unknown here."""
+        """Return whether an engine has reported a task that the restarted controller lacks.
+
+        The engine has started or finished it before the restart. So the task is real and must
+        not start afresh, although its client has not sent it again yet.
+        """
         return task_id in self._claims.get(session_of(task_id), ())
 
     def _note_loss(self, task_id: TaskId, session_id: SessionId, error: ErrorInfo) -> None:
-        """Record the loss of an engine that had started a task unknown here.
+        """Record that the lost engine `session_id` had started a task that is unknown here.
 
-        The task is not lost if another engine has it, or if there is a result.
+        That happens after a controller restart. When the client sends the task again, it uses
+        up a retry or fails with `error`, instead of running twice unnoticed. The task is not
+        lost if another engine has it, or if there is a result.
         """
         claims = self._claims.setdefault(session_of(task_id), {})
         known = claims.get(task_id)
@@ -402,7 +453,12 @@ class Recovery:
         self.is_needed = True
 
     def finish(self, event: TaskFinished, source: SessionId) -> None:
-        """End a task that waits for the recovery with a result from a departed engine."""
+        """End a task that is held back after a controller restart, with a late result.
+
+        An engine that died during the restart never returns, but its supervisor still delivers
+        its results, so these tasks need not run again. The result is ignored if the task is not
+        held back, or if it is a failure that will be retried.
+        """
         task = self._held_task(event.task_id)
         if task is None or not task.ends_by(event.status):
             return
@@ -416,7 +472,12 @@ class Recovery:
         )
 
     def lose(self, event: EngineDied) -> None:
-        """Handle the loss of an engine that was expected to return, or that is unknown."""
+        """Handle the death of an engine that has not rejoined since the controller's restart.
+
+        The tasks that it had started use up a retry or fail. If nobody knows which these are,
+        that applies to all that it may have had. The recovery stops waiting for this engine, so
+        that held tasks can continue.
+        """
         info = self._absent.get(event.session_id)
         text = f"its engine is gone: {event.cause}"
         engine_id = NOWHERE
@@ -450,7 +511,11 @@ class Recovery:
     # -- clients ---------------------------------------------------------------------------
 
     def _client_returns(self, event: ClientReturns) -> None:
-        """Record that a client is about to send tasks again."""
+        """Record that a client is back after a controller restart, and will resend its tasks.
+
+        These may have started already, so they are checked before they run. The event lists the
+        results that the client still awaits; its other tasks must not run again.
+        """
         session_id = event.session_id
         self._returning[session_id] = None
         self.is_needed = True
@@ -461,11 +526,21 @@ class Recovery:
                     self._end_if_answered(task)
 
     def claiming_clients(self) -> list[SessionId]:
-        """Return the clients with tasks that engines have started but this controller lacks."""
+        """Return the clients with tasks that engines have started but this controller lacks.
+
+        After a restart, such reports are kept until the client has sent its tasks again. The
+        controller checks whether these clients have done so, because a late report would
+        otherwise be kept for ever.
+        """
         return list(self._claims)
 
     def clients_claimed_by(self, engine: SessionId) -> set[SessionId]:
-        """Return the clients with tasks that `engine` has started but the controller lacks."""
+        """Return the clients with tasks that `engine` has started but the controller lacks.
+
+        That happens after a restart, until these clients send the tasks again. If the engine
+        dies meanwhile, recording its loss must wait for them, or another restart could run
+        these tasks twice.
+        """
         return {
             client
             for client, claims in self._claims.items()
@@ -473,7 +548,11 @@ class Recovery:
         }
 
     def client_has_returned(self, session_id: SessionId) -> None:
-        """Record that a client has sent everything again, so that further tasks are new."""
+        """Record that a client has resent all of its tasks after a controller restart.
+
+        Its further tasks are new, so they need no check whether they have started before. What
+        engines have reported about tasks that it did not resend is dropped.
+        """
         self._returning.pop(session_id, None)
         self._claims.pop(session_id, None)
         if not self.is_holding:

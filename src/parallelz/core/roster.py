@@ -88,12 +88,20 @@ class Engine:
 
     @property
     def current(self) -> Batch | None:
-        """The batch whose first task it is running, as far as the controller knows."""
+        """The batch whose first task this engine is running; None if the engine is idle.
+
+        An engine runs its tasks in the order in which it got them, so this is the oldest one
+        without a result. The engine may already be further, because its reports take time.
+        """
         return self.placed.first
 
     @property
     def takes_tasks(self) -> bool:
-        """Whether it gets balanced tasks when it has room."""
+        """Whether load balancing may give this engine tasks, now or when it has room.
+
+        It may not while the engine is out of reach, is being drained, or was told to exit.
+        Tasks should not wait for such an engine.
+        """
         return not (self.is_away or self.is_draining or self.is_dismissed)
 
     @property
@@ -123,7 +131,11 @@ class Engine:
         return [Warn(client, text)]
 
     def meets(self, needs: Needs) -> bool:
-        """Return whether this engine may run tasks with these needs."""
+        """Return whether this engine may run tasks with these needs, however busy it is.
+
+        It must be among their targets and on their host, if they name any, have their labels
+        and resources, and not have refused them. This decides from which queues it gets tasks.
+        """
         return (
             (needs.engine_ids is None or self.id in needs.engine_ids)
             and self.id not in needs.refused
@@ -134,7 +146,12 @@ class Engine:
 
 @dataclass(slots=True, eq=False)
 class Lane:
-    """Ready tasks with the same needs, and the engines that meet them."""
+    """A queue of ready tasks with the same needs, and the engines that meet these needs.
+
+    For example, tasks that need the label "gpu" wait in their own lane, so that they do not
+    block tasks that can run anywhere. An engine belongs to every lane whose tasks it may run.
+    `room` chooses among those that can take another task.
+    """
 
     needs: Needs
     queue: FairQueue
@@ -151,7 +168,11 @@ class Lane:
         self.move(engine, -1, engine.rank)
 
     def discard(self, engine: Engine) -> None:
-        """Remove an engine from those that get tasks from this queue."""
+        """Remove an engine from those that get tasks from this queue.
+
+        Call this when the engine is gone or the queue is deleted. It removes the links in both
+        directions, and keeps the load-balancing scheme from choosing the engine.
+        """
         del self.engines[engine.id]
         engine.lanes.remove(self)
         self.move(engine, engine.rank, -1)
@@ -178,12 +199,20 @@ class Lane:
         self.barred, self.spared = barred, spared
 
     def takers(self) -> list[Engine]:
-        """Return the engines that get tasks from this lane whenever they have room."""
+        """Return the engines that get tasks from this queue whenever they have room.
+
+        Engines that are out of reach, leaving, or reserved for actors are left out. So these
+        are the ones to count on when estimating how long the tasks will wait, or dividing them
+        among hosts.
+        """
         return [e for e in self.engines.values() if e.takes_tasks and e.id not in self.spared]
 
 
 class Roster:
-    """All engines, by id and by session, and the lanes of tasks that wait for them.
+    """The scheduler's register of all engines, and of the queues of tasks that wait for them.
+
+    It tracks each engine's load and each function's usual duration, and so decides which engine
+    gets how many tasks. A queue (*lane*) holds ready tasks with the same needs.
 
     Parameters
     ----------
@@ -238,7 +267,12 @@ class Roster:
     # -- coming and going ------------------------------------------------------------------
 
     def add(self, info: EngineInfo, site: str, actors: Iterable[TaskId] = ()) -> Engine:
-        """Add a new engine, or one that returns with its actors."""
+        """Register an engine that has joined, so that it gets tasks; return its record.
+
+        It is added to every queue whose needs it meets. `site` names its host's store of large
+        values. `actors` are those that a returning engine already has, and for which it is
+        reserved again.
+        """
         self._note_amounts(info.resources)
         engine = Engine(info, self.shares, site)
         self.by_site.setdefault(site, []).append(engine)
@@ -256,7 +290,11 @@ class Roster:
         return engine
 
     def remove(self, engine: Engine, why: str) -> None:
-        """Remove an engine, and remember `why` it is gone, for later error messages."""
+        """Remove an engine that has exited or is lost, so that it gets no more tasks.
+
+        `why` is remembered for later error messages. Its actors are forgotten, but the caller
+        must retry or end the tasks that it had.
+        """
         self.note_gone(engine.id, why)
         del self.engines[engine.id]
         del self.by_session[engine.info.session_id]
@@ -275,18 +313,30 @@ class Roster:
         self.spare_actors()
 
     def note_gone(self, engine_id: EngineId, why: str) -> None:
-        """Remember why an engine is gone."""
+        """Remember the sentence `why`, which tells users why an engine is gone.
+
+        A task that is sent to this engine later fails with that explanation. Its first line
+        also appears in warnings about missing engines.
+        """
         self.last_loss = why.partition("\n")[0]  # without the last lines of its output
         self._gone.put(engine_id, why)
 
     def why_gone(self, engine_id: EngineId) -> str:
-        """Return why an engine is gone, worded for messages."""
+        """Return why an engine is gone, for the error of a task that is addressed to it.
+
+        The text is like "engine 3 (pid 71 on n2) is gone: ...". If no reason is remembered, it
+        only says that the engine is not there.
+        """
         return self._gone.get(engine_id, f"engine {engine_id} is not there (any more)")
 
     # -- actors ----------------------------------------------------------------------------
 
     def expect_actor(self, actor_id: TaskId, engine: Engine) -> None:
-        """Reserve an engine for an actor that a task is going to create."""
+        """Reserve an engine for an actor before the task `actor_id` has created it there.
+
+        If the reservation began only when the engine reports the actor, a long balanced task
+        could start there first, and block the actor's calls.
+        """
         if actor_id not in self.actors:
             self.add_actor(actor_id, engine)
             self._expected_actors.add(actor_id)
@@ -300,7 +350,11 @@ class Roster:
             self.remove_actor(actor_id)
 
     def add_actor(self, actor_id: TaskId, engine: Engine) -> None:
-        """Reserve an engine for an actor that it has, unless that is known already."""
+        """Reserve an engine for an actor that lives on it, unless that is known already.
+
+        Balanced tasks then avoid this engine if they have another, so that they do not delay
+        the actor's calls. `actor_id` is the id of the task that creates the actor.
+        """
         self._expected_actors.discard(actor_id)
         if actor_id not in self.actors:
             self.actors[actor_id] = engine
@@ -309,7 +363,11 @@ class Roster:
             self.spare_actors()
 
     def remove_actor(self, actor_id: TaskId) -> None:
-        """End the reservation for an actor, if there is one."""
+        """Stop reserving an engine for an actor that was closed, lost or never created.
+
+        After its last actor, the engine gets balanced tasks again. An unknown `actor_id` is
+        ignored.
+        """
         self._expected_actors.discard(actor_id)
         if (engine := self.actors.pop(actor_id, None)) is None:
             return
@@ -348,13 +406,22 @@ class Roster:
                 self.awake[lane] = None
 
     def has_vacancy_for(self, needs: Needs) -> bool:
-        """Return whether an engine that meets these needs is being replaced."""
+        """Return whether a lost engine that met these needs may still be replaced.
+
+        Tasks then wait for the replacement, instead of running on an engine that is reserved
+        for actors. Such losses are only tracked while there are actors.
+        """
         return needs.engine_ids is None and any(map(needs.is_offered_by, self.vacancies))
 
     # -- lanes -----------------------------------------------------------------------------
 
     def lane_of(self, batch: Batch) -> Lane:
-        """Return the queue for a batch of balanced tasks, which depends on their needs."""
+        """Return the queue in which a batch of balanced tasks waits; create it if necessary.
+
+        Tasks share a queue (*lane*) if they need the same, such as labels, cores or a host. So
+        tasks that wait for special engines do not block others. Most tasks need nothing, and
+        get the open lane.
+        """
         options = batch.options
         is_picky = options is not None and (
             options.labels
@@ -391,7 +458,12 @@ class Roster:
         return self.lane_for(needs)
 
     def key_of(self, batch: Batch) -> str:
-        """Return the key for a batch's function: its name, and for a lambda also its digest."""
+        """Return the key under which failures and memory kills of a batch's function count.
+
+        It is the function's name, because the hash of its code and captured variables (the
+        digest) may change from call to call. For a lambda, whose name says nothing, it includes
+        the digest.
+        """
         return key_of(self.function_of(batch), batch)
 
     def group_of(self, batch: Batch) -> str:
@@ -408,7 +480,11 @@ class Roster:
         return f"with the label {label!r}" if label else f"of {function}"
 
     def requeue(self) -> None:
-        """Move all ready tasks to the queues that match their needs now."""
+        """Move all ready tasks to the queues that match their needs now.
+
+        Call this when the rules for choosing a queue have changed: for example, when a function
+        gets its own queue because it keeps failing on some engines, or has run out of memory.
+        """
         for before in list(self.lanes.values()):
             for batch in before.queue.batches():
                 self.change_lane(batch, before)
@@ -416,7 +492,9 @@ class Roster:
     def change_lane(self, batch: Batch, before: Lane, *, must_fetch: bool = False) -> Lane:
         """Move a ready batch from the queue `before` to the one that fits now; return that.
 
-        `must_fetch` means that its engine will have to wait for a transfer of inputs.
+        A task's queue follows from its needs, which can change while it waits: for example,
+        when it gets a preferred host. `must_fetch` means that its engine will have to wait for
+        a transfer of inputs, so it does not pass other tasks with inputs.
         """
         if (lane := self.lane_of(batch)) is not before:
             before.queue.remove(batch)
@@ -425,7 +503,11 @@ class Roster:
         return lane
 
     def lane_for(self, needs: Needs) -> Lane:
-        """Return the queue for tasks with these needs; create it if necessary."""
+        """Return the queue for tasks with these needs; create it if necessary.
+
+        There is one queue (*lane*) for each set of needs, such as labels or resources. It knows
+        the engines that meet them, so placing a task needs no search through all engines.
+        """
         return self.lanes.get(needs) or self._new_lane(needs)
 
     def _step(self, name: str, need: float) -> float:
@@ -489,7 +571,11 @@ class Roster:
         self._lanes_max = 2 * len(self.lanes) + EMPTY_LANES_MAX
 
     def drop(self, lane: Lane) -> None:
-        """Delete a queue of ready tasks (a *lane*) that is empty, and detach its engines."""
+        """Delete an empty queue of ready tasks (a *lane*), and detach its engines.
+
+        Each change of an engine's load updates all of its lanes, so unused ones slow down
+        scheduling. The lane is created again when a task with its needs arrives.
+        """
         del self.lanes[lane.needs]
         self.awake.pop(lane, None)
         self.planned.pop(lane, None)
@@ -640,7 +726,12 @@ class Roster:
         return stocked
 
     def has_room_for(self, engine: Engine, task: Batch) -> bool:
-        """Whether this engine has room for this direct task now."""
+        """Return whether a task that is addressed to this engine can be sent there now.
+
+        Otherwise it stays queued at the controller. The engine must be reachable and take such
+        tasks. A busy one needs spare capacity, and the task's duration must be known unless
+        `hwm` limits the number of tasks.
+        """
         if engine.is_away or not engine.takes_direct:
             return False
         if not engine.placed:
@@ -648,7 +739,11 @@ class Roster:
         return engine.rank > 0 and (self.hwm is not None or task.digest in self._durations)
 
     def place(self, engine: Engine, batch: Batch) -> None:
-        """Record that a batch is placed on an engine."""
+        """Record that a batch of tasks is sent to an engine, behind those that it has.
+
+        Their expected duration is added to the engine's load, which decides whether it gets
+        more tasks. `release` undoes this.
+        """
         expected_s = self._durations.get(batch.digest, PREFETCH_S)
         before_count = engine.placed.count
         if not before_count:
@@ -665,7 +760,11 @@ class Roster:
         self._set_rank(engine, self._rank_of(engine))
 
     def release(self, engine: Engine, batch: Batch) -> None:
-        """Record that a batch has left its engine. The caller must call `sort` afterwards."""
+        """Subtract a batch that has ended or was given back from its engine's queue and load.
+
+        The caller must call `sort` afterwards, because only that offers the freed room to
+        waiting tasks.
+        """
         placed = engine.placed
         placed.remove(batch)
         self.load_count -= batch.count
@@ -677,11 +776,20 @@ class Roster:
             self.prefetching.pop(engine.id, None)
 
     def duration_s(self, digest: Digest) -> float | None:
-        """Return the expected duration of a function; None: it has not run yet."""
+        """Return how many seconds a task of a function usually runs; None if none has yet.
+
+        `digest` is the hash that identifies the function. This moving average serves to predict
+        waiting times, and to decide whether a task should wait for a busy engine.
+        """
         return self._durations.get(digest)
 
     def learn(self, digest: Digest, duration_s: float, count: int = 1) -> None:
-        """Update the expected duration of a function with the mean of `count` measurements."""
+        """Update a function's expected duration after `count` tasks took `duration_s` each.
+
+        `digest` is the hash that identifies the function. The moving average decides how many
+        of its tasks an engine gets in advance. Before the first measurement, they only go to
+        idle engines, unless `hwm` is set.
+        """
         duration_s = min(max(DURATION_MIN_S, duration_s), DURATION_MAX_S)  # also if it is NaN
         self.ran_s += duration_s * count
         self.ran_count += count
@@ -697,7 +805,12 @@ class Roster:
             self._durations[digest] = before_s + weight * (duration_s - before_s)
 
     def sort(self, engine: Engine) -> None:
-        """Update how much room an engine has, so that it gets tasks if it has any."""
+        """Recompute how much room an engine has for tasks (its *rank*), and tell its queues.
+
+        Call this whenever its load or availability has changed. If it has room, its queues with
+        waiting tasks are served in the next round of placing; without the call, it might stay
+        idle.
+        """
         rank = self._rank_of(engine)
         if rank != engine.rank:
             self._set_rank(engine, rank)
@@ -741,7 +854,10 @@ class Roster:
         return max(period_s, len(self.prefetching) * credit.MESSAGE_S)
 
     def stuck(self, now_s: float) -> list[Engine]:
-        """Return engines with more than one task that have ended none since the last call.
+        """Return the engines with more than one task that have ended none since the last call.
+
+        Their running task takes longer than expected, so the tasks behind it should move to
+        idle engines.
 
         Between two calls there must be enough time to run `PREFETCH_S` of tasks. An engine that
         got more has more time, because it reports its results less often.
@@ -757,7 +873,12 @@ class Roster:
         return found
 
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
-        """Return the busiest engines, each with the number of tasks to pass to idle ones."""
+        """Return the busiest engines, each with the number of tasks to pass to idle ones.
+
+        Engines get tasks in advance, so near the end of a map some may have a backlog while
+        others are idle. The scheduler recalls these tasks to even that out. A backlog that is
+        too short to be worth a recall is left out.
+        """
         found: list[tuple[float, Engine]] = []
         cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
         is_wanted = self.idle_count and not self._following_count(now_s)
@@ -778,13 +899,21 @@ class Roster:
 
 
 def loss_message(engine: EngineInfo, cause: str) -> str:
-    """Return the sentence that says why an engine is gone."""
+    """Return the sentence that tells users which engine is gone, and for what `cause`.
+
+    It is like "engine 3 (pid 71 on n2) is gone: ...", and becomes the error of the tasks that
+    are lost with that engine.
+    """
     peer = engine.peer
     return f"engine {engine.engine_id} (pid {peer.pid} on {peer.host}) is gone: {cause}"
 
 
 def clients_waiting_for(engine: Engine) -> list[SessionId]:
-    """Return the clients that have tasks on this engine, or tasks that only it can run now."""
+    """Return the clients whose tasks are held up while this engine is out of reach.
+
+    They are the ones to warn. They have tasks on this engine or addressed to it, or queued
+    tasks that no reachable engine can run.
+    """
     clients = [batch.session_id for batch in engine.placed]
     clients += engine.direct.counts()
     for lane in engine.lanes:

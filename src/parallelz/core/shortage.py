@@ -47,12 +47,21 @@ class Shortage:
         return is_known or any(map(_is_short, self._roster.lanes.values()))
 
     def note_no_engines(self, lane: Lane) -> None:
-        """Record that the tasks in a queue have lost the last engine that could run them."""
+        """Record that the tasks in a queue have lost the last engine that could run them.
+
+        Then `check` warns their clients unless an engine comes soon. Tasks that never had a
+        suitable engine get their warning when they are submitted instead.
+        """
         if lane.queue.count:
             self._without_engines.add(lane.needs)
 
     def note_engine(self, engine: Engine) -> None:
-        """Record that an engine has joined, so that its loss would begin a new shortage."""
+        """Record that an engine has joined, which ends any shortage in the queues it serves.
+
+        Clients are only warned, or their tasks failed, if two checks in a row find a queue
+        without engines. This resets that count, so that a later loss has time to be replaced,
+        too.
+        """
         self._seen -= {lane.needs for lane in engine.lanes}
 
     def check(self, event: EnginesMissed) -> None:

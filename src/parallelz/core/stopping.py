@@ -91,7 +91,12 @@ class EarlyStops:
         return any(only is None or _bound_for(batch, only) for only in orders)
 
     def tells_apart(self, source: SessionId, first: int, end: int) -> bool:
-        """Return whether an abort covers some, but not all, tasks in `range(first, end)`."""
+        """Return whether a stored abort covers only some of a client's arriving tasks.
+
+        An abort may reach the controller before the tasks that it names. `source` is the
+        client, and the tasks have the numbers in ``range(first, end)``. If so, they must be
+        accepted one by one, because a batch is aborted as a whole.
+        """
         if any(first < below < end for below in self._below.get(source, {}).values()):
             return True
         counts = Counter[EngineIds]()
@@ -101,7 +106,11 @@ class EarlyStops:
         return any(0 < count < end - first for count in counts.values())
 
     def forget(self, source: SessionId) -> None:
-        """Drop a client's orders to abort tasks that have not arrived yet."""
+        """Drop the orders of a departed client to abort tasks that have not arrived yet.
+
+        These tasks will never arrive, so the orders of the client `source` would only take up
+        memory.
+        """
         self._below.pop(source, None)
         for key in [key for key in self._blocks if key[0] == source]:
             del self._blocks[key]
@@ -145,7 +154,12 @@ def abort(board: Board, early_stops: EarlyStops, event: AbortTasks, source: Sess
 def cancel(
     board: Board, early_stops: EarlyStops, event: CancelTasks, source: SessionId
 ) -> None:
-    """End tasks, and interrupt those that are running."""
+    """Carry out the request of the client `source` to cancel tasks, even running ones.
+
+    Tasks that are on no engine end at once, and those queued on an engine are recalled. Running
+    ones are interrupted, and their engine is killed if they outlast the grace period. For tasks
+    that have not arrived yet, the order is kept in `early_stops`.
+    """
     grace_s = min(max(event.grace_s, 0.0), CANCEL_GRACE_MAX_S)
     batches = _find(board, early_stops, event.task_ids, source, None)
     for batch in batches:
@@ -233,7 +247,11 @@ def _order_stop(board: Board, task: Batch, engine: Engine, grace_s: float) -> No
 
 
 def postpone(board: Board, event: EnginePaused) -> None:
-    """Postpone the time limit or the kill of a task for as long as its engine is paused."""
+    """Postpone the time limit or the kill of a task for as long as its engine is paused.
+
+    The task cannot run while its engine is suspended on purpose, so that time must not make it
+    time out.
+    """
     engine = board.roster.by_session.get(event.session_id)
     task = None if engine is None else engine.current
     if task is not None and task.id in board.alarms.by_task:

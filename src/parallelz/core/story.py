@@ -160,7 +160,11 @@ def _name_of(scheduler: Scheduler, batch: Batch, task_id: TaskId) -> str:
 
 
 def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
-    """Return whether an engine is running a task now."""
+    """Return whether an engine is running a task now, as far as the controller knows.
+
+    A task that is only queued on an engine, behind another one, does not count. Clients ask
+    this for their progress displays, and for the `running` method of a future.
+    """
     batch = scheduler.tasks.find(task_id)
     if batch is None or batch.engine_id is None:
         return False
@@ -207,7 +211,11 @@ def _why_waiting(scheduler: Scheduler, task: Batch, now_s: float) -> str:
 
 
 def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
-    """Return in a few words the state of a task that another one waits for."""
+    """Return a phrase that names a task and its state, such as "load (...), which is queued".
+
+    It completes the sentence that tells a user which tasks another task waits for. If the task
+    is unknown here, the phrase says that the history is asked how it ended.
+    """
     batch = scheduler.tasks.find(task_id)
     if batch is None:
         return f"the history to tell how {task_id} ended"
@@ -219,7 +227,11 @@ def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
 
 
 def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: float) -> str:
-    """Explain the wait of a task that has `before_count` others before it in its batch."""
+    """Return a clause that tells a user why a queued task has not reached an engine yet.
+
+    For example, it says that all engines are busy, how many tasks are ahead, and when the task
+    should start. The task is in `batch`, behind `before_count` others of that batch.
+    """
     roster = scheduler.roster
     if not roster.engines:
         return NO_ENGINES
@@ -368,9 +380,11 @@ def _busy(engine: Engine, now_s: float) -> str:
 def _tasks_before(
     batches: Iterable[Batch], batch: Batch, before_count: int
 ) -> list[tuple[Digest, int]]:
-    """Return the tasks that are ahead of one task in `batches`, as digests with counts.
+    """Return the tasks that are ahead of one task in a queue, to predict when it starts.
 
-    That task is in `batch`, where `before_count` others are ahead of it.
+    `batches` is the queue. The task is in `batch`, behind `before_count` others of that batch.
+    Each pair has the hash (digest) of a function, by which its usual duration is found, and a
+    number of tasks.
     """
     others = takewhile(lambda other: other is not batch, batches)
     before = [(other.digest, other.count) for other in others]
@@ -410,12 +424,20 @@ def _why_placed(scheduler: Scheduler, batch: Batch, before_count: int, now_s: fl
 
 
 def count_of(tasks: Tasks) -> int:
-    """Return how many tasks these are."""
+    """Return the total number of tasks in a list of (function digest, count) pairs.
+
+    For the tasks that are ahead in a queue, this gives the position that a user is told, as in
+    "5 others are before it".
+    """
     return sum(count for _, count in tasks)
 
 
 def duration_s(roster: Roster, tasks: Tasks) -> float | None:
-    """Return how long these tasks should take in total, or None if that is unknown."""
+    """Estimate the seconds that these tasks take one after another, to predict a wait.
+
+    `tasks` has pairs of a function's digest and a count. The estimate comes from earlier tasks
+    of each function, so it is None if one of the functions has not run yet.
+    """
     total_s = 0.0
     for digest, count in tasks:
         expected_s = roster.duration_s(digest)
@@ -426,7 +448,11 @@ def duration_s(roster: Roster, tasks: Tasks) -> float | None:
 
 
 def left_s(roster: Roster, engine: Engine, tasks: Tasks, now_s: float) -> float | None:
-    """Return how much longer an engine should need for the first tasks in its queue."""
+    """Estimate the seconds until an engine has finished `tasks`, the first in its queue.
+
+    This tells a user when the task behind them should start. The time that the running task has
+    used is subtracted. Return None if a duration is unknown, or if that task is far overdue.
+    """
     total_s = duration_s(roster, tasks)
     if total_s is None or not tasks:
         return total_s
@@ -461,7 +487,11 @@ def start_in_s(
 
 
 def expected_durations(scheduler: Scheduler, task_ids: list[TaskId]) -> list[float | None]:
-    """Return how long each task should run; None: unknown, or the task has ended."""
+    """Return how many seconds each task should run, from earlier tasks of its function.
+
+    With this, a client can estimate the time left before its first result arrives. An entry is
+    None if the function has not run yet, or if the task has ended or is unknown.
+    """
     batches = map(scheduler.tasks.find, task_ids)
     durations_s = scheduler.roster.duration_s
     return [None if batch is None else durations_s(batch.digest) for batch in batches]

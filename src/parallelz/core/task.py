@@ -19,7 +19,12 @@ from parallelz.errors import ParallelzError
 
 
 class TaskState(enum.StrEnum):
-    """The states of a task."""
+    """The stage that a task has reached in the scheduler, from submission to its end.
+
+    It is WAITING for dependencies or a delay, READY in a queue at the controller, PLACED on an
+    engine (queued or running there), or ENDED. A retry moves it back; `TRANSITIONS` lists the
+    allowed moves.
+    """
 
     WAITING = "waiting"
     READY = "ready"
@@ -46,7 +51,11 @@ class InvalidTransition(ParallelzError):
 
 
 class Stop(enum.Enum):
-    """Why a task was asked to end early."""
+    """Whether a task was asked to end early, and why: abort, cancellation or time limit.
+
+    An engine takes time to react, so the task keeps this mark until the engine answers. It then
+    decides how the task ends, and whether it may be retried.
+    """
 
     NO = "it may go on"
     ABORT = "aborted"  # only if it has not started
@@ -55,7 +64,11 @@ class Stop(enum.Enum):
 
 
 class WhyHeld(enum.Enum):
-    """Why a task waits until the recovery after a restart is complete."""
+    """Why a task is held back after a controller restart, until the engines have reported.
+
+    An OLD task may have started before the restart, so it is checked before it may run again. A
+    NEW one only waits so that it does not overtake the old ones.
+    """
 
     OLD = "it may have started before the restart"
     NEW = "it must not overtake those that have"
