@@ -232,7 +232,9 @@ class LiveTasks:
     def exactly(self, task_ids: Iterable[TaskId]) -> list[Batch]:
         """Return batches that consist of exactly these tasks, splitting others if necessary.
 
-        Tasks that have ended are left out, and the order is kept.
+        All tasks of a batch share one state, so this lets the caller act on only the named
+        tasks, such as those that an engine has given back. Tasks that have ended are left out,
+        and the order is kept.
         """
         found: list[Batch] = []
         # Each once, because a second lookup would split a batch that was found before.

@@ -310,8 +310,9 @@ class Recovery:
     def _end_if_answered(self, task: Batch) -> bool:
         """End a task whose client already has its answer; return whether it has one.
 
-        If an engine has the task, this run is only made the last one: its result may be that
-        answer, which the history lacks.
+        After a controller restart, the history may list such a task as unfinished, and it must
+        not run again. If an engine has the task, this run is only made the last one: its result
+        may be that answer, which the history lacks.
         """
         awaited = self._awaited.get(task.session_id)
         if awaited is None or task.number in awaited:

@@ -186,10 +186,11 @@ class Lane:
             self.room.move(engine, old, new)
 
     def exclude(self, barred: frozenset[EngineId], spared: frozenset[EngineId]) -> None:
-        """Set the engines that get no tasks from this lane.
+        """Set the engines that get no tasks from this queue, although they meet its needs.
 
         `barred` are those on which the function keeps failing, and `spared` are those that are
-        reserved for actors.
+        reserved for actors. Both replace the earlier sets, so an engine that is in neither can
+        be chosen again.
         """
         before, now = self.barred | self.spared, barred | spared
         for engine_id in () if self.is_planned else sorted(before ^ now):

@@ -260,7 +260,11 @@ def postpone(board: Board, event: EnginePaused) -> None:
 
 
 def kill(board: Board, task: Batch) -> None:
-    """Kill the engine of a task that has not stopped in time, if the task is running there."""
+    """Kill the engine of a task that has not stopped in time, if the task is running there.
+
+    This is the last resort for a cancelled or overdue task that ignores its interrupt. The
+    check is repeated after a short while, until the task has ended.
+    """
     assert task.engine_id is not None
     engine = board.roster.engines[task.engine_id]
     board.alarms.set(task.id, Alarm.KILL, board.now_s + INTERRUPT_GRACE_S)
