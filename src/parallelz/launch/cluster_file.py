@@ -78,7 +78,11 @@ class ProcessId(msgspec.Struct, frozen=True):
 
     @classmethod
     def current(cls) -> ProcessId:
-        """Return the identity of this process."""
+        """Return the pid and the start time of this process.
+
+        The cluster file records them for a cluster's owner and controller. Other processes can
+        then check that it is alive, without mistaking a later process with the same pid for it.
+        """
         return cls(os.getpid(), process_started(os.getpid()))
 
 
@@ -127,7 +131,11 @@ class ClusterFacts(msgspec.Struct):
 
     @property
     def is_local(self) -> bool:
-        """Whether the cluster's processes run on this host, or did so before a reboot."""
+        """Whether the cluster's processes run on this host, or did so before a reboot.
+
+        Only then do the pids in the cluster file mean something here, so that this process can
+        check or stop them. Other hosts may read the same file in a shared home directory.
+        """
         if self.host_id == host_id():
             return True
         # Containers, and hosts that are all called localhost, have equal names.
@@ -146,7 +154,11 @@ class ClusterFacts(msgspec.Struct):
 
     @property
     def is_running(self) -> bool:
-        """Whether any process is alive. True if this host cannot tell."""
+        """Whether any process of this cluster is alive. True if this host cannot tell.
+
+        If not, the cluster file is left over from a crash, so it may be removed and another
+        cluster may take its id.
+        """
         if self.controller is not None and not self.controller.pid:
             return True  # only its batch system could tell
         if not self.is_local:
@@ -172,7 +184,12 @@ class ClusterFacts(msgspec.Struct):
         )
 
     def how_to_end(self) -> str:
-        """Tell a user on another host how to free the id of this cluster."""
+        """Return advice on how to end this cluster, for a user who is on another host.
+
+        It is part of messages which say that the cluster's id is taken. It names the host on
+        which to run ``ipclusterz stop``. If this host cannot see that the cluster is alive, it
+        also offers ``ipclusterz clean --force``.
+        """
         advice = f"log in to {self.host} and run `ipclusterz stop`"
         if self.is_locked:
             return advice
@@ -291,13 +308,22 @@ def _runs_already(profile_dir: Path, cluster_id: str) -> ClusterRunning:
 
 
 def write_files(cluster: ClusterSecrets, profile_dir: Path) -> None:
-    """Write the connection files of a controller on this host, and create shared memory."""
+    """Write a cluster's connection files, and create its directory for shared memory.
+
+    This prepares the start of a controller on this host. Clients and engines read its addresses
+    and their keys from these files; `cluster` has the content.
+    """
     make_directory(settings.shared_memory_dir(runtime_dir_of(cluster)))
     write_secrets(cluster, profile_dir)
 
 
 def _kept_secrets(profile_dir: Path, cluster_id: str) -> ClusterSecrets | None:
-    """Return the secrets in existing connection files, or None."""
+    """Return the keys and addresses in a cluster's old connection files; None if missing.
+
+    With ``--reuse``, the next cluster keeps them, so that copies of these files stay valid.
+    Raise ClusterError if the files name a directory that is not one of this user's clusters,
+    because it is about to be removed and created again.
+    """
     try:
         kept = read_secrets(profile_dir, cluster_id)
     except FileNotFoundError:
@@ -348,7 +374,12 @@ def establish_one(
 
 
 def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
-    """Return whether a cluster has this id; warn if the default one may only seem to run."""
+    """Return whether a cluster with this id may be running, so that another id is needed.
+
+    If that is the default cluster, and it is on another host where it may have died unnoticed,
+    also warn the user. The cluster that is starting will have another history, and the warning
+    says how to get the usual one back.
+    """
     facts = read_if_running(settings.cluster_file(profile_dir, cluster_id))
     if facts is None:
         return False
@@ -362,7 +393,11 @@ def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
 
 
 def read_if_running(path: Path) -> ClusterFacts | None:
-    """Read the file of a cluster that may be running, on any host; otherwise return None."""
+    """Return the content of a cluster file if its cluster may be running on any host.
+
+    Return None if there is no such file, or if all its processes have ended. So a file that a
+    crash has left behind is not mistaken for a cluster to connect to.
+    """
     facts = read(path)
     return facts if facts is not None and facts.is_running else None
 
@@ -389,7 +424,11 @@ def read_running(path: Path) -> ClusterFacts:
 
 
 def no_cluster(path: Path) -> NoCluster:
-    """Return the error for a cluster that is not running."""
+    """Return the error to raise if the cluster with the cluster file `path` is not running.
+
+    Its message lists the other running clusters of the profile, in case the user meant one of
+    them. If there are none, it says how to start one.
+    """
     if others := other_clusters(path):
         return NoCluster(f"this cluster is not running ({path}). {others}")
     return NoCluster(f"no cluster is running here ({path}); start one with: ipclusterz start")
@@ -510,7 +549,11 @@ def write(path: Path, facts: ClusterFacts, *, is_new: bool = False) -> None:
 
 
 def _overwrite(path: Path, content: bytes) -> bool:
-    """Write into the existing blocks of a file; return whether the content fits."""
+    """Overwrite a file in place, padded with spaces; return False if that is impossible.
+
+    This is the fallback for a full disk, where the cluster file cannot be replaced by a new
+    copy. It needs no free space, but works only if `content` fits into the file's present size.
+    """
     # There may be no such file, or a file system that cannot write in place.
     with contextlib.suppress(OSError), path.open("r+b") as file:
         size = os.fstat(file.fileno()).st_size
@@ -651,7 +694,11 @@ def release(
 
 
 def unused_socket_dir() -> str:
-    """Return a new path for a directory, short enough for a socket in it."""
+    """Return a random path in the temporary directory for a new cluster's Unix socket.
+
+    The directory is not created. The paths of sockets have a small length limit, so this uses
+    ``/tmp`` if the user's temporary directory is too long.
+    """
     name = f"{SOCKET_DIR_PREFIX}{secrets.token_hex(6)}"
     socket_dir = str(Path(tempfile.gettempdir(), name))
     length_max = settings.SOCKET_PATH_LENGTH_MAX - len("/controller.sock")

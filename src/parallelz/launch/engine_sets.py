@@ -35,7 +35,11 @@ class EngineSets:
         self._changing_facts = changing_facts
 
     def by_id(self) -> dict[str, EngineSet]:
-        """Return all sets that have not been stopped."""
+        """Return the cluster's sets of engines that have not been stopped, by set id.
+
+        Sets that have ended by themselves are included. The dict is a copy, so the caller can
+        iterate over it while another thread starts or stops a set.
+        """
         return dict(self._sets)
 
     def chosen(self, set_id: str | None) -> dict[str, EngineSet]:
@@ -51,7 +55,12 @@ class EngineSets:
         return {set_id: self._sets[set_id]}
 
     def attach(self, facts: ClusterFacts, place: LaunchContext) -> None:
-        """Learn from the cluster file which sets other processes have started."""
+        """Add the sets of engines that other processes have started, from the cluster file.
+
+        `facts` is the content of that file. Afterwards this process can monitor, signal and
+        stop these engines, such as those from ``ipclusterz engines``. A set that was restarted
+        elsewhere replaces the known one.
+        """
         for set_id, launched in facts.engine_sets.items():
             known = self._sets.get(set_id)
             # Another process has restarted it.
@@ -60,7 +69,12 @@ class EngineSets:
                 self._sets[set_id] = launcher.from_facts(launched, place, set_id=set_id)
 
     def adopt(self) -> None:
-        """Take over the engines of a process that is gone, to replace their batch jobs."""
+        """Make this process responsible for all sets, because their starter is gone.
+
+        From then on, this process submits replacements for their batch jobs when these end.
+        Otherwise a cluster that outlives the program that started it would lose its engines for
+        good.
+        """
         self._own = self.by_id()
         for engines in self._own.values():
             engines.adopt()
@@ -114,7 +128,10 @@ class EngineSets:
         return set_id
 
     def launch_again(self, place: LaunchContext, stopped: Mapping[str, EngineSet]) -> None:
-        """Start new sets of engines with the ids, sizes and options of the `stopped` ones."""
+        """Start new sets of engines with the ids, sizes and options of the `stopped` ones.
+
+        This is the second half of a restart of engines. It does not wait until they are ready.
+        """
         for set_id, engines in stopped.items():
             self.launch(
                 place,
@@ -158,36 +175,57 @@ class EngineSets:
 
     @property
     def has_running(self) -> bool:
-        """Whether any set has not ended."""
+        """Whether any set of engines has not ended, even if its jobs are still queued.
+
+        While one has not, engines may still join, so it is too early to give up on tasks that
+        wait for one.
+        """
         return any(engines.state != "after" for engines in self.by_id().values())
 
     @property
     def has_losses(self) -> bool:
-        """Whether a set, or a job that can be replaced, has ended without being stopped."""
+        """Whether a set, or a job that can be replaced, has ended without being stopped.
+
+        Only then may jobs need replacing, or waiting tasks be left without engines. So the
+        thread that replaces jobs checks this before it asks the controller about tasks.
+        """
         return bool(self.lost() or self.replaceable())
 
     @property
     def are_all_own(self) -> bool:
-        """Whether this process has started all sets."""
+        """Whether this process has started or adopted all known sets of engines.
+
+        If not, other processes manage engines too. Then their environment is unknown here, and
+        tasks get longer to wait for lost engines, which those processes may replace.
+        """
         return self.by_id().items() <= dict(self._own).items()
 
     def ended_of_others(self) -> list[EngineSet]:
         """Return the sets of engines that other processes have started and that have ended.
 
-        Return an empty list if this process has started no engines itself.
+        A wait for new engines ignores these sets instead of reporting their end as an error,
+        because the new engines replace them, for example after MPI ranks have aborted. Return
+        an empty list if this process has started no engines itself.
         """
         own = [*dict(self._own).values()]
         ended = (each for each in self.by_id().values() if each.state == "after")
         return [each for each in ended if each not in own] if own else []
 
     def replaceable(self) -> dict[str, EngineSet]:
-        """Return the sets with jobs that have ended and can be replaced."""
+        """Return the sets of engines with ended batch jobs that may be submitted again, by id.
+
+        Jobs end by themselves, for example at their walltime. If tasks still wait, `resubmit`
+        brings the engines of these sets back.
+        """
         return {
             set_id: engines for set_id, engines in self.by_id().items() if engines.may_resubmit
         }
 
     def lost(self) -> dict[str, EngineSet]:
-        """Return the sets that have ended permanently without being stopped."""
+        """Return the sets of engines that have ended unasked and will not be replaced, by id.
+
+        Tasks that only these engines could run must be failed, or they would wait for ever.
+        """
         return {
             set_id: engines
             for set_id, engines in self.by_id().items()
@@ -218,7 +256,11 @@ class EngineSets:
         return is_accepted
 
     def refresh(self, place: LaunchContext) -> bool:
-        """Learn which sets other processes have started or stopped; return whether any."""
+        """Update the sets of engines from the cluster file; return whether they have changed.
+
+        Other processes may have started or stopped some. Check this before giving up on tasks
+        for lack of engines, because new ones may be on their way.
+        """
         with self._changing_facts() as facts:
             before = self.by_id()
             for set_id in before.keys() - facts.engine_sets.keys():
@@ -232,7 +274,9 @@ class EngineSets:
         """Return whether more engines may join, besides the `present_count` that have joined.
 
         That is so if the running sets have more engines in all, or if a batch job that has
-        ended may be replaced.
+        ended may be replaced. Such a job counts only if no engine is present, or if its engines
+        have labels or resources. If this is False and there are no engines, waiting tasks will
+        never run.
         """
         if any(not present_count or is_special(each) for each in self.replaceable().values()):
             return True
@@ -240,13 +284,21 @@ class EngineSets:
         return sum(engines.n for engines in running) > present_count
 
     def why_no_engines(self) -> str:
-        """Return why all sets have ended, or "" if one has not."""
+        """Return how each set of engines has ended, or "" if one is still running.
+
+        The text includes the ends of their logs. It explains to the user why a task or a wait
+        for engines cannot succeed.
+        """
         if self.has_running:
             return ""
         return "\n".join(engines.explain_end() for engines in self.by_id().values())
 
     def why_waiting(self) -> str:
-        """Return what is known about engines that have not joined, or ""."""
+        """Return why engines have not started yet, such as why their jobs are queued, or "".
+
+        The text joins the reasons of all sets. It is shown to a user whose tasks wait, or whose
+        wait for engines has timed out.
+        """
         waiting = [engines.why_waiting() for engines in self.by_id().values()]
         return "\n".join(filter(None, waiting))
 
@@ -256,7 +308,11 @@ class EngineSets:
         return "\n".join(filter(None, silent))
 
     def check_shortfall(self) -> None:
-        """Raise ClusterError if some engines of a set cannot start."""
+        """Raise ClusterError if some engines of a set will never join, although others run.
+
+        A wait for engines calls this repeatedly, so that it fails at once with the cause, such
+        as a failed job, instead of running into its timeout.
+        """
         for set_id, engines in self.by_id().items():
             if shortfall := engines.shortfall():
                 raise ClusterError(f"some engines of set {set_id} will not come: {shortfall}")

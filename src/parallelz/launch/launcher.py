@@ -55,9 +55,11 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 class Fork(Protocol):
-    """Starts local processes as forks of this one, and returns their pids.
+    """The interface for starting a controller or engines as forks of this process.
 
-    Each gets the arguments of its command, and the descriptor of its log.
+    Local launchers use it, if they are given one, instead of starting a new Python that must
+    import everything again. Each method gets the arguments of the command and the descriptor of
+    its log, and returns the pid.
     """
 
     def controller(self, arguments: Sequence[str], log: int, fds: Sequence[int]) -> int:
@@ -95,11 +97,20 @@ class LaunchContext(NamedTuple):
     directory: str = ""  # where the program was when it first asked for engines
 
     def working_directory(self) -> str | None:
-        """Return the directory in which engines start; None if it is unknown or is gone."""
+        """Return the directory in which engines start; None if it is unknown or is gone.
+
+        It is where the user's program was when it first asked for engines, so that relative
+        paths in tasks keep their meaning. A directory that was deleted since would make the
+        start fail.
+        """
         return self.directory if self.directory and os.path.isdir(self.directory) else None
 
     def connection_file(self, role: settings.ConnectionRole) -> Path:
-        """Return the path of the cluster's connection file for a role."""
+        """Return the path of the cluster's connection file for a role, such as "engine".
+
+        A process with that role reads the controller's address and its keys from this file, so
+        launchers pass it to the processes that they start.
+        """
         return settings.connection_file(self.profile_dir, self.cluster_id, role)
 
 
@@ -163,7 +174,11 @@ class Launcher(ABC):
 
     @classmethod
     def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
-        """Return whether the controller must listen for other hosts."""
+        """Return whether this launcher's processes may run on other hosts; by default False.
+
+        If so, the controller must listen on the network. Otherwise it accepts connections from
+        its own host only, unless the user has chosen an address.
+        """
         return False
 
     @property
@@ -230,23 +245,39 @@ class Launcher(ABC):
 
     @property
     def is_queued(self) -> bool:
-        """Whether a job waits for its turn in a batch system. A held one does not."""
+        """Whether a job waits for its turn in a batch system. A held one does not.
+
+        Time in the queue need not count towards the timeout for the start of engines, because a
+        busy site may take hours. Launchers without jobs return False.
+        """
         return False
 
     @property
     def is_pending(self) -> bool:
-        """Whether this launcher has unfinished batch jobs, and all are queued or held."""
+        """Whether this launcher has unfinished batch jobs, and all are queued or held.
+
+        Then none of its processes runs yet, and users whose tasks wait are told why the jobs
+        are in the queue. Launchers without jobs return False.
+        """
         return False
 
     def mention_queue(self, waited_s: float, advice: str = "") -> None:
-        """Log once why a job is queued, if the user has waited long enough to wonder."""
+        """Log once why a job is queued, if the user has waited long enough to wonder.
+
+        Callers call this repeatedly while they wait, so that a long queue does not look like a
+        hang. `waited_s` is their wait so far, and `advice` is appended to the warning.
+        """
         if waited_s >= QUEUE_NOTICE_S and self.is_queued and not self._has_mentioned_queue:
             self._has_mentioned_queue = True
             if why := self.why_waiting():
                 logger.warning("Still in the queue: %s", f"{why}\n{advice}".rstrip())
 
     def why_waiting(self) -> str:
-        """Return why some of its processes have not started yet, or ""."""
+        """Return why some of this launcher's processes have not started yet, or "".
+
+        The text is for a user who waits for them, and is typically the batch system's reason
+        for keeping a job in its queue. This default knows no reason.
+        """
         return ""
 
     def to_facts(self) -> LaunchedFacts:
@@ -301,7 +332,11 @@ class LaunchedController(Launcher):
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: LaunchContext) -> Self:
-        """Return a controller that another process has started, even if it has ended."""
+        """Return a launcher for a controller that another process has started.
+
+        `facts` is the controller's entry in the cluster file; it may have ended. With the
+        launcher, a command such as ``ipclusterz stop`` can monitor and stop it.
+        """
         controller = cls(place, launcher_options=facts.launcher_options)
         controller._attach(facts)
         return controller
@@ -316,13 +351,21 @@ class LaunchedController(Launcher):
 
     @property
     def is_attached(self) -> bool:
-        """Whether another process has started this controller."""
+        """Whether another process has started this controller.
+
+        Then that process restarts it if it dies. So its end need not be final, and this process
+        must look in the cluster file for a successor.
+        """
         return self.state != "before" and self._changing_facts is None
 
     @property
     @abstractmethod
     def has_failed(self) -> bool:
-        """Whether the controller has died unexpectedly and was not restarted."""
+        """Whether the controller has died unexpectedly and was not restarted.
+
+        This tells a crash from a requested stop. After a crash, the user gets an error, and a
+        command that waits for the cluster exits with a failure.
+        """
 
     @abstractmethod
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
@@ -339,7 +382,11 @@ class LaunchedController(Launcher):
 
 
 class EngineSet(Launcher):
-    """Engines that were started together and are stopped together."""
+    """The base class of launchers that start `n` engines together and stop them together.
+
+    Each subclass runs them in one way, such as local processes, over SSH or in Slurm jobs. A
+    cluster may have several sets, each with its own id, launcher and options.
+    """
 
     runs_in_jobs = False
     """Whether a batch system may end them, so that `scaling.job_replacement` must watch."""
@@ -362,11 +409,19 @@ class EngineSet(Launcher):
     @classmethod
     @abstractmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return the default number of engines."""
+        """Return how many engines this launcher starts if the user gives no number.
+
+        For example, that is one per core on this host, or as many as share one pod of
+        Kubernetes.
+        """
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: LaunchContext, *, set_id: str) -> Self:
-        """Return the engines that another process has started, even if they have ended."""
+        """Return a launcher for a set of engines that another process has started.
+
+        `facts` is the set's entry in the cluster file; the engines may have ended. With the
+        launcher, a command such as ``ipclusterz stop`` can monitor, signal and stop them.
+        """
         engines = cls(
             place,
             facts.n,
@@ -389,15 +444,29 @@ class EngineSet(Launcher):
 
     @property
     def may_resubmit(self) -> bool:
-        """Whether a job has ended that `resubmit` would try to replace."""
+        """Whether one of this set's batch jobs has ended, and `resubmit` would replace it.
+
+        While that is so, the set's engines may come back, so it does not count as lost.
+        Launchers without jobs return False.
+        """
         return False
 
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Replace the jobs that have ended, if it has any; return False if one was refused."""
+        """Submit new batch jobs for those that have ended; return False if one was refused.
+
+        This brings engines back, for example after a walltime. `finished_count` is how many
+        tasks the cluster has finished, and `is_last_chance` says that it has no other engines
+        or jobs. Both decide whether an attempt counts towards `resubmit_limit`. This default,
+        for launchers without jobs, does nothing.
+        """
         return True
 
     def shortfall(self) -> str:
-        """Return why some engines will never join while others run, or ""."""
+        """Return why some engines will never join while others run, or "".
+
+        For example, one of several batch jobs has failed. A wait for all engines then raises an
+        error with this text, instead of running into its timeout.
+        """
         return ""
 
     def why_silent(self) -> str:
@@ -409,7 +478,11 @@ class EngineSet(Launcher):
 
 
 def engine_launcher(name: str) -> type[EngineSet]:
-    """Return the class for a short name such as ``local``; see `to_engine_launcher`."""
+    """Return the class that launches engines, for a short name such as ``local``.
+
+    Users choose a launcher by this name, as in ``engines="slurm"``. Its module is imported on
+    demand. Raise ClusterError for an unknown name; see `to_engine_launcher`.
+    """
     launcher: type[EngineSet] = pkgutil.resolve_name(ENGINE_LAUNCHERS[to_engine_launcher(name)])
     return launcher
 

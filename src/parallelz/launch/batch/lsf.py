@@ -32,7 +32,11 @@ class LSF(BatchSystem):
     cancelled = ("TERM_OWNER", "TERM_ADMIN", "TERM_FORCE_", "TERM_BUCKET_KILL")
 
     def walltime_warning(self, given: str | int) -> str:
-        """Return a warning for a walltime such as ``12:00``, which is 12 hours for bsub."""
+        """Return a warning if the walltime `given` looks like ``12:00``; otherwise "".
+
+        parallelz reads that as 12 minutes, but users of ``bsub`` expect 12 hours, so their jobs
+        would end far too early.
+        """
         if not re.fullmatch(r"\d+:\d\d", text := str(given).strip()):
             return ""
         return (
@@ -58,7 +62,11 @@ class LSF(BatchSystem):
         return [f"{self.prefix} {line}" for line in lines]
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the ``bjobs`` command that lists the state and exit code of these jobs.
+
+        It is run periodically to notice when jobs start or end, and `states` parses its output.
+        `user` is ignored.
+        """
         columns = "jobid stat exit_code exit_reason pend_reason delimiter='|'"
         return ["bjobs", "-a", "-noheader", "-o", columns, *job_ids]
 
@@ -74,17 +82,29 @@ class LSF(BatchSystem):
         return found
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
-        """Return the command that sends a signal, such as ``INT``, to all processes."""
+        """Return the ``bkill`` command that sends a signal, such as ``INT``, to jobs.
+
+        This is how a user's signal reaches engines on compute nodes. LSF delivers it to all
+        processes of each job.
+        """
         return ["bkill", "-s", signame, *job_ids]
 
 
 class LSFEngines(BatchEngines):
-    """Engines as jobs of LSF."""
+    """The launcher that runs a set of engines in batch jobs of IBM Spectrum LSF.
+
+    Users choose it with ``engines="lsf"`` to compute on a site's nodes. It submits the jobs
+    with ``bsub``, polls their states, and cancels them when the engines are stopped.
+    """
 
     system = LSF()
 
 
 class LSFController(BatchController):
-    """A controller as a job of LSF."""
+    """The launcher that runs a cluster's controller in a batch job of IBM Spectrum LSF.
+
+    Users choose it with ``controller="lsf"``, so that the controller runs on a compute node
+    instead of the host that submits the job.
+    """
 
     system = LSFEngines.system

@@ -63,7 +63,11 @@ class PBS(BatchSystem):
         return "If this is Torque, which has no `-l select`, use the template in docs/batch.md."
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the ``qstat -f`` command that shows the full status of these jobs.
+
+        It is run periodically to notice when jobs start or end, and `states` parses its output.
+        `user` is ignored.
+        """
         return ["qstat", "-f", *job_ids]
 
     def states(self, output: str) -> dict[str, Job]:
@@ -99,12 +103,20 @@ def _job(facts: Mapping[str, str]) -> Job:
 
 
 class PBSEngines(BatchEngines):
-    """Engines as jobs of PBS."""
+    """The launcher that runs a set of engines in batch jobs of PBS.
+
+    Users choose it with ``engines="pbs"`` to compute on a site's nodes. It submits the jobs
+    with ``qsub``, polls their states, and cancels them when the engines are stopped.
+    """
 
     system = PBS()
 
 
 class PBSController(BatchController):
-    """A controller as a job of PBS."""
+    """The launcher that runs a cluster's controller in a batch job of PBS.
+
+    Users choose it with ``controller="pbs"``, so that the controller runs on a compute node
+    instead of the host that submits the job.
+    """
 
     system = PBSEngines.system

@@ -63,10 +63,18 @@ class JobHolder(Protocol):
 
     @property
     def open_jobs(self) -> Sequence[str]:
-        """Ids of the jobs that have not ended, as far as known."""
+        """The ids of this launcher's jobs that are not yet known to have ended.
+
+        `BatchQueue` polls the states of these jobs, and stops watching the launcher when there
+        are none.
+        """
 
     def take(self, job_id: str, job: Job) -> None:
-        """Store the current state of a job."""
+        """Store `job`, the state that a poll has just found for the job `job_id`.
+
+        `BatchQueue` calls this in its polling thread, even if the state has not changed. This
+        is how a launcher learns that its jobs have started or ended.
+        """
 
 
 class BatchQueue:
@@ -180,7 +188,11 @@ class BatchQueue:
         return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
     def check_program(self) -> None:
-        """Raise QueueError if this host lacks the program that submits jobs."""
+        """Raise QueueError if this host lacks the program that submits jobs, such as sbatch.
+
+        This early check tells the user to start the cluster on a login node, or to load the
+        module that provides the program.
+        """
         if shutil.which(self.system.submit[0]) is None:
             raise self._missing(self.system.submit[0])
 
@@ -205,7 +217,13 @@ class BatchQueue:
             logger.warning("! %s may refuse %s", command[0], text)
 
     def _job_environment(self, script: str) -> dict[str, str] | None:
-        """Return the variables with which to submit a job; None: those of any command."""
+        """Return the environment variables for the command that submits the job `script`.
+
+        The job inherits them. If the system may show them to other users, only variables that
+        are known to be harmless are passed. Those that would override the script's directives
+        are left out. Return None, for the usual environment, if this system's jobs inherit
+        nothing.
+        """
         if not self.system.copies_environment:
             return None
         choose = inherited_variables if self.system.hides_environment else public_variables
@@ -288,7 +306,11 @@ class BatchQueue:
     # -- asking ----------------------------------------------------------------------------
 
     def watch(self, holder: JobHolder) -> None:
-        """Report the states of jobs to their launcher, until all have ended."""
+        """Start polling the jobs of the launcher `holder`, until all of them have ended.
+
+        This returns at once. A background thread, which all launchers share, passes each state
+        to ``holder.take``, so that the launcher notices when its jobs start or end.
+        """
         with self._changed:
             if holder not in self._holders:
                 self._holders.append(holder)
@@ -310,7 +332,12 @@ class BatchQueue:
             self._changed.notify_all()
 
     def _poll_until_done(self) -> None:
-        """Query in a separate thread, until all jobs have ended."""
+        """Poll all watched jobs and report their states to their launchers, until all end.
+
+        This is the body of the background thread. The pause between queries doubles up to a
+        minute, to spare the system's daemons. After a failed query, jobs keep their last known
+        state.
+        """
         while True:
             with self._changed:
                 self._holders = [each for each in self._holders if each.open_jobs]
@@ -349,7 +376,10 @@ class BatchQueue:
                 holder.take(job_id, job)
 
     def ask(self, job_ids: Sequence[str]) -> dict[str, Job | None]:
-        """Return the current states of jobs; None if a job is unknown.
+        """Query the batch system now, and return each job's state by id; None if unknown.
+
+        This is for callers that cannot rely on the last poll, for example to signal only jobs
+        that are really running.
 
         Raises
         ------
@@ -433,7 +463,12 @@ class BatchQueue:
 
 
 def _communicate(process: subprocess.Popen[str], name: str, script: str) -> tuple[str, str]:
-    """Return the output and the errors of a command; log the errors while it keeps running."""
+    """Send `script` to a running command's stdin, and return its stdout and stderr.
+
+    While the command keeps running, its stderr is logged every few seconds under its `name`,
+    because it may be asking the user to log in. Raise QueueError if it exceeds
+    `COMMAND_TIMEOUT_S`.
+    """
     until_s = time.monotonic() + COMMAND_TIMEOUT_S
     # After a timeout, `communicate` does not send the rest of its input.
     stdin, process.stdin = process.stdin, None
@@ -458,7 +493,11 @@ def _write(stdin: IO[str], script: str) -> None:
 
 
 def _read(command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
-    """Return the output of a command, parsed by its system; raise QueueError if that fails."""
+    """Return the `output` of a batch system's `command`, as parsed by the function `read`.
+
+    If the format is unexpected, raise QueueError with the start of the output. Callers then
+    treat it like any failed query, instead of crashing on a parser's exception.
+    """
     try:
         return read(output)
     except (ValueError, KeyError, IndexError) as error:

@@ -18,13 +18,21 @@ PARALLEL_ENVIRONMENT = Option(
 
 
 class SGEOptions(BatchOptions, frozen=True):
-    """What each job of engines asks Grid Engine for."""
+    """The options for the Grid Engine jobs that run engines, such as queue and walltime.
+
+    Set them in `launcher_options`. Besides the options of any batch system, there is the
+    parallel environment, whose name differs from site to site.
+    """
 
     parallel_environment: Annotated[str, PARALLEL_ENVIRONMENT] = "smp"
 
 
 class SGEControllerOptions(BatchControllerOptions, frozen=True):
-    """What the job of a controller asks Grid Engine for."""
+    """The options for the Grid Engine job that runs a controller, such as its walltime.
+
+    Set them in `controller_launcher_options`. Besides the options of any batch system, there is
+    the parallel environment, whose name differs from site to site.
+    """
 
     parallel_environment: Annotated[str, PARALLEL_ENVIRONMENT] = "smp"
 
@@ -72,7 +80,11 @@ class SGE(BatchSystem):
         return "The option parallel_environment is to be one that `qconf -spl` lists."
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the ``qstat`` command that lists all unfinished jobs of `user`.
+
+        It is run periodically to notice when jobs start or end, and `states` parses its output.
+        `job_ids` is ignored; the caller picks its jobs from the result.
+        """
         # Name all states, because the file .sge_qstat of a user or site may select fewer.
         return ["qstat", "-u", user, "-s", "prs"]
 
@@ -115,14 +127,22 @@ def _state(code: str) -> JobState:
 
 
 class SGEEngines(BatchEngines):
-    """Engines as jobs of Grid Engine."""
+    """The launcher that runs a set of engines in batch jobs of Grid Engine.
+
+    Users choose it with ``engines="sge"`` to compute on a site's nodes. It submits the jobs
+    with ``qsub``, polls their states, and cancels them when the engines are stopped.
+    """
 
     system = SGE()
     Options = SGEOptions
 
 
 class SGEController(BatchController):
-    """A controller as a job of Grid Engine."""
+    """The launcher that runs a cluster's controller in a batch job of Grid Engine.
+
+    Users choose it with ``controller="sge"``, so that the controller runs on a compute node
+    instead of the host that submits the job.
+    """
 
     system = SGEEngines.system
     Options = SGEControllerOptions

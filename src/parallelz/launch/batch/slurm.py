@@ -67,7 +67,10 @@ _VARIABLES = {
 
 
 class Slurm(BatchSystem):
-    """Slurm. Its partitions are the queues.
+    """Builds the commands and ``#SBATCH`` directives of Slurm, and parses its output.
+
+    The launchers use it to submit, poll and cancel jobs. What other systems call a queue is a
+    partition here.
 
     The id of a job on another cluster than the default one includes its name, as in ``77;gpu``,
     because each cluster has its own numbers.
@@ -101,14 +104,23 @@ class Slurm(BatchSystem):
         return [f"{self.prefix} {line}" for line in lines]
 
     def script(self, directives: Sequence[str], body: str) -> str:
-        """Return a complete script. Only bash passes on functions, such as ``module``."""
+        """Return a complete job script with these directives and the shell commands `body`.
+
+        It runs in bash if this process has exported bash functions, and otherwise in
+        ``/bin/sh``. Only bash passes on such functions, and the user's setup may need one, such
+        as ``module``.
+        """
         script = super().script(directives, body)
         if any(name.startswith("BASH_FUNC_") for name in os.environ):
             return script.replace("/bin/sh", "/usr/bin/env bash", 1)
         return script
 
     def dry_run_command(self, script: str) -> list[str]:
-        """Return a command that checks the directives of a job; [] if they cannot be parsed."""
+        """Return an ``sbatch --test-only`` command with the directives of a job script.
+
+        It queues nothing, but reveals early that Slurm would refuse the job, for example for an
+        invalid partition. Return [] if the directives cannot be parsed.
+        """
         head = takewhile(lambda line: line.lstrip()[:1] in ("", "#"), script.splitlines())
         lines = [
             each.removeprefix(self.prefix) for each in head if each.startswith(self.prefix)
@@ -120,7 +132,12 @@ class Slurm(BatchSystem):
         return ["sbatch", "--test-only", "--wrap=true", *options]
 
     def advice(self, refusal: str) -> str:
-        """Return advice for a job that no node can hold, or ""."""
+        """Return a hint for the user if sbatch has refused a job as too large for a node.
+
+        `refusal` is the error message of sbatch, to which the hint is appended. It suggests
+        spreading the engines over more nodes, or asking for less. For other refusals, return
+        "".
+        """
         return _REMEDIES["PartitionConfig"] if _LARGER_THAN_A_NODE.search(refusal) else ""
 
     def overriding_variables(self, script: str) -> set[str]:
@@ -148,11 +165,19 @@ class Slurm(BatchSystem):
         return job_id.partition(";")[0]
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
-        """Return the command that cancels jobs."""
+        """Return the ``scancel`` command that cancels jobs, whether they wait or run.
+
+        This is how engines or a controller in jobs are stopped. All jobs must be on the same
+        Slurm cluster (see `by_server`), because the command addresses that of the first.
+        """
         return [*self.cancel, *_cluster_of(job_ids[0]), *map(self.listed_id, job_ids)]
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the ``squeue`` command that lists all jobs of `user` with their states.
+
+        It is run periodically to notice when jobs start or end, and `states` parses its output.
+        `job_ids` only select the Slurm cluster to ask.
+        """
         # Query by user, because squeue fails for a single job that it has forgotten. Without
         # --all, it omits hidden partitions.
         which = ["--all", "--states=all", f"--user={user}", *_cluster_of(job_ids[0])]
@@ -190,12 +215,20 @@ class Slurm(BatchSystem):
         return {script: job_id for job_id, _, script in rows}.get(path, "")
 
     def describe_command(self, job_id: str) -> list[str]:
-        """Return the ``scontrol`` command that shows a job's state and paths."""
+        """Return the ``scontrol`` command that shows a job's state and paths.
+
+        The paths tell our job from another one with the same id before it is cancelled. For a
+        job that has just ended, the output also has its exit code.
+        """
         which = ["--oneliner", self.listed_id(job_id)]
         return ["scontrol", *_cluster_of(job_id), "show", "job", *which]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return commands that show how a job ended; later ones are fallbacks."""
+        """Return the commands that show how a job ended, to be tried in this order.
+
+        They supply the exit code, which ``squeue`` does not print. ``scontrol`` forgets a job
+        after some minutes, so ``sacct`` is the fallback, although not every site has it set up.
+        """
         # The controller forgets after some minutes; not every site has accounts.
         asked = "--allocations --noheader --parsable2 --format=State,ExitCode --jobs"
         accounting = ["sacct", *_cluster_of(job_id), *asked.split(), self.listed_id(job_id)]
@@ -218,7 +251,11 @@ class Slurm(BatchSystem):
         return job if is_current else None  # sacct shows some lost jobs as running forever
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
-        """Return the command that sends a signal, such as ``INT``, to the script's process."""
+        """Return the ``scancel`` command that sends a signal, such as ``INT``, to jobs.
+
+        This is how a user's signal reaches engines on compute nodes. Only the process of each
+        job's script gets it, which is the supervisor that passes it on to its engines.
+        """
         which = [*_cluster_of(job_ids[0]), *map(self.listed_id, job_ids)]
         return ["scancel", "--batch", f"--signal={signame}", *which]
 
@@ -239,14 +276,24 @@ def _job(state: str, reason: str) -> Job:
 
 
 def _remedy_for(reason: str) -> str:
-    """Return what to change if a job would wait for ever for this reason, or ""."""
+    """Return what the user must change if a pending job can never start; otherwise "".
+
+    `reason` is what ``squeue`` gives for the wait, such as ``PartitionTimeLimit``. Slurm
+    accepts a job that exceeds such a limit and keeps it queued, so without this advice the user
+    would wait for ever.
+    """
     if _LIMIT_OF_A_JOB.fullmatch(reason):
         return "Ask for less in each job"
     return _REMEDIES.get(reason, "")
 
 
 def _exit_code(state: str, told: str) -> int | None:
-    """Return the exit code of a job from a string such as ``0:15``; None if it is missing."""
+    """Return a job's exit code from Slurm's ``code:signal`` string `told`, or None.
+
+    As in `subprocess`, a signal gives a negative code: -15 for ``0:15``. If the job's `state`
+    is not ``COMPLETED``, the result is never 0, so that a job that was cancelled before its
+    start does not look successful. None means that `told` has no code.
+    """
     code, _, signum = told.partition(":")
     if not code.isdecimal() or not signum.isdecimal():
         return None
@@ -263,12 +310,20 @@ def _bare(state: str) -> str:
 
 
 class SlurmEngines(BatchEngines):
-    """Engines as jobs of Slurm."""
+    """The launcher that runs a set of engines in batch jobs of Slurm.
+
+    Users choose it with ``engines="slurm"`` to compute on a site's nodes. It submits the jobs
+    with ``sbatch``, polls their states, and cancels them when the engines are stopped.
+    """
 
     system = Slurm()
 
 
 class SlurmController(BatchController):
-    """A controller as a job of Slurm."""
+    """The launcher that runs a cluster's controller in a batch job of Slurm.
+
+    Users choose it with ``controller="slurm"``, so that the controller runs on a compute node
+    instead of the host that submits the job.
+    """
 
     system = SlurmEngines.system

@@ -33,12 +33,20 @@ class Job(NamedTuple):
 
     @property
     def is_stuck(self) -> bool:
-        """Whether the job will never start by itself, because it is held or asks too much."""
+        """Whether the job will never start by itself, because it is held or asks too much.
+
+        The user is warned about such a job, because waiting will not help: somebody must
+        release it, or submit it with a smaller request.
+        """
         return self.state == "held" or bool(self.remedy)
 
 
 class Request(NamedTuple):
-    """What a job needs. 0 or "" means the default of the system."""
+    """The name, log file and resources of one batch job, in terms common to all systems.
+
+    Each batch system turns it into the directives of its job script, such as
+    ``#SBATCH --mem=4000M``. 0 or "" means the default of the system.
+    """
 
     name: str
     log: str  # file for its output
@@ -101,11 +109,20 @@ class JobSystem(ABC):
     """Whether each submit host numbers its own jobs, so that equal ids are common."""
 
     def dry_run_command(self, script: str) -> list[str]:
-        """Return a command that checks the directives of a job; [] if there is none."""
+        """Return a command that tests whether the system would accept a job's `script`.
+
+        The command queues nothing. It reveals mistakes such as an invalid account before any
+        job is submitted. This default returns [], which means that the system has no such
+        command.
+        """
         return []
 
     def job_id(self, output: str) -> str | None:
-        """Return the job id from the output of a submission, or None."""
+        """Return the id that the submit command has printed for a new job, or None.
+
+        The job is polled and cancelled by this id. Other lines of `output` are skipped, and if
+        several lines have an id, the last one counts.
+        """
         told = [re.fullmatch(self.submitted, line.strip()) for line in output.splitlines()]
         found = [each[1] for each in told if each]
         return found[-1] if found else None
@@ -122,11 +139,19 @@ class JobSystem(ABC):
         return job_id
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
-        """Return the command that cancels jobs."""
+        """Return the command line that cancels these jobs, such as ``qdel 77 78``.
+
+        This is how engines or a controller in jobs are stopped, whether the jobs still wait or
+        already run.
+        """
         return [*self.cancel, *job_ids]
 
     def overriding_variables(self, script: str) -> set[str]:
-        """Return the environment variables that would override a job script's directives."""
+        """Return the environment variables that would override a job script's directives.
+
+        They are removed from the environment of the submit command, so that a setting in the
+        user's shell cannot change what the job requests. By default, there are none.
+        """
         return set()
 
     def walltime_warning(self, given: str | int) -> str:
@@ -142,7 +167,11 @@ class JobSystem(ABC):
 
     @abstractmethod
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the command that lists the states of these jobs, such as ``squeue``.
+
+        It is run periodically to notice when jobs start or end, and `states` parses its output.
+        Some systems list all jobs of `user`, the login name, instead.
+        """
 
     @abstractmethod
     def states(self, output: str) -> dict[str, Job]:
@@ -164,7 +193,12 @@ class JobSystem(ABC):
         return bool(lines) and all(any(text in line for text in self.gone) for line in lines)
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return commands that show how a job ended; later ones are fallbacks."""
+        """Return the commands that show how a job ended, to be tried in this order.
+
+        They are for a job that the status command does not list any more, or lists without an
+        exit code. `end` parses their output. The list is empty if the system has no such
+        command.
+        """
         return [_for_job(self.show_end, job_id)] if self.show_end else []
 
     def end(self, output: str) -> Job | None:
@@ -190,12 +224,21 @@ class JobSystem(ABC):
         return output.strip()
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
-        """Return the command that sends jobs a signal, such as ``INT``."""
+        """Return the command that sends jobs a signal, such as ``INT``.
+
+        This is how a user's signal reaches engines on compute nodes. Only systems that set
+        `passes_signals` implement it.
+        """
         raise NotImplementedError
 
 
 class BatchSystem(JobSystem):
-    """A system whose jobs are shell scripts with directives."""
+    """The base class for systems such as Slurm or PBS, whose jobs are shell scripts.
+
+    A script requests its resources in directives, which are comment lines such as
+    ``#SBATCH --time=1:00:00``. To support another batch system, write a subclass that builds
+    these lines and parses the system's output.
+    """
 
     prefix = ""
     """Begins a directive, as ``#SBATCH`` does."""
@@ -298,6 +341,10 @@ def clock(walltime_s: int) -> str:
 
 
 def attributes(text: str) -> Mapping[str, str]:
-    """Read lines such as ``name = value``. For repeated names, the last value counts."""
+    """Parse lines such as ``name = value`` into a dict; skip lines without ``=``.
+
+    Batch systems describe a job in this form, as in ``job_state = R`` from ``qstat -f``. For
+    repeated names, the last value counts.
+    """
     pairs = (line.partition("=") for line in text.splitlines() if "=" in line)
     return {name.strip(): value.strip() for name, _, value in pairs}

@@ -49,7 +49,11 @@ def help_text(command: Command) -> str:
 
 
 def commented_file(command: Command) -> str:
-    """Return a configuration file that explains every option in comments."""
+    """Return the text of a configuration file with all of a command's options commented out.
+
+    Each option comes with its explanation and its default. ``--generate-config`` writes this
+    text to the profile, as a starting point for the user to edit.
+    """
     sections = [each.class_config_section() for each in classes_of(command).values()]
     return _FILE_HEAD.format(command=command) + "\n".join(sections)
 
@@ -86,7 +90,12 @@ def _alternatives(kind: object) -> tuple[object, ...]:
 
 
 def _one(kind: object) -> Callable[..., AnyTrait]:
-    """Return a function that creates the trait for a type."""
+    """Return a factory for the traitlets trait that checks values of the type `kind`.
+
+    For example, `int` gives `Int`, and ``list[str]`` gives a `List` of `Unicode`. Options are
+    declared with Python types, but traitlets needs traits to read configuration files. `kind`
+    must not be a union.
+    """
     match typing.get_origin(kind):
         case None:
             return _SIMPLE[kind]

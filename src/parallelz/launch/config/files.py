@@ -83,7 +83,10 @@ def read_configuration(
 
 
 def split_settings(argv: Sequence[str]) -> tuple[list[str], list[Setting]]:
-    """Separate options such as ``--Cluster.n=4`` from a command line.
+    """Split a command line into its ordinary arguments and those like ``--Cluster.n=4``.
+
+    Return both lists, in this order. The first is for argparse, which does not know the others;
+    these override the configuration files. Everything after ``--`` is ordinary.
 
     Raises
     ------

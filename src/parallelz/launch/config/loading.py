@@ -88,12 +88,22 @@ def read_file(path: Path, command: Command) -> Configuration:
 
 
 def read_given(given: Mapping[str, Mapping[str, Any]], command: Command) -> Configuration:
-    """Check and return the configuration values that a program has passed, by section."""
+    """Check configuration values that a program has passed, and return them by section.
+
+    `given` looks like ``{"Cluster": {"n": 4}}``. Values are converted to the types of their
+    options. Raise MisusedOption for an invalid value, or for an option that `command` does not
+    have.
+    """
     return _values(Config(given), command, _refuse_given, _refuse_given)
 
 
 def read_settings(settings: Sequence[Setting], command: Command) -> Configuration:
-    """Return the settings of a command line. Repeated options become a list."""
+    """Check options such as ``--Cluster.n=4``, and return their values by section.
+
+    The strings from the command line are converted to the types of their options, as in
+    ``{"Cluster": {"n": 4}}``. Repeated options become a list. Raise MisusedOption for an
+    invalid value, or for an option that `command` does not have.
+    """
     texts_of: dict[tuple[str, str], list[str]] = {}
     for setting in settings:
         texts_of.setdefault((setting.section, setting.option), []).append(setting.value)
@@ -176,7 +186,11 @@ def _values(
 
 
 def _converted(section: str, option: str, value: object, command: Command) -> object:
-    """Convert the value of an option; raise ClusterError if it is invalid."""
+    """Return a value from a configuration file or command line in its option's type.
+
+    For example, ``"4"`` from ``--Cluster.n=4`` becomes 4. Raise ClusterError if the value is
+    invalid, so that the user learns of it before any process starts.
+    """
     try:
         configured = classes_of(command)[section](config=Config({section: {option: value}}))
     except (TraitError, ValueError) as error:
@@ -188,7 +202,11 @@ def _converted(section: str, option: str, value: object, command: Command) -> ob
 
 
 def _brief(error: Exception, value: object) -> str:
-    """Return the message of traitlets, without the name of an internal object."""
+    """Return a short message for a configuration `value` that traitlets has rejected.
+
+    An example is "expected an int, not 'many'". The original message of `error` names an
+    internal object, which would mean nothing to the user.
+    """
     shown = value.get_value(None) if isinstance(value, LazyConfigValue) else value
     expected = re.search(r"expected (.*?), not ", str(error))
     if expected is None:
@@ -242,7 +260,11 @@ def _load(path: Path) -> Config:
 
 
 def _one_line(error: BaseException) -> str:
-    """Return an exception as one line."""
+    """Return the type and message of an exception on one line, without a traceback.
+
+    It follows ``path:line:`` in the error for a configuration file that cannot be loaded, as in
+    "NameError: name 'x' is not defined".
+    """
     lines = "".join(traceback.format_exception_only(error)).split("\n")
     if isinstance(error, SyntaxError):  # shows the source line first
         lines = lines[-2:]

@@ -32,7 +32,10 @@ SECTIONS: Sections = {"Cluster": ClusterOptions, **options.SECTIONS, **ENGINE_SE
 
 
 class StopOptions(msgspec.Struct, frozen=True):
-    """The options of a cluster that also apply to ipenginez."""
+    """The options of the section ``Cluster`` that also apply to ipenginez.
+
+    Set ``stop_grace_s`` to choose how long engines may take to exit before they are killed.
+    """
 
     stop_grace_s: Annotated[
         float,
@@ -42,13 +45,21 @@ class StopOptions(msgspec.Struct, frozen=True):
 
 @functools.cache
 def keywords() -> frozenset[str]:
-    """Return the names of all options that are arguments of `Cluster`."""
+    """Return the keyword arguments of `Cluster` that stand for configuration options.
+
+    With these names, such as ``n``, callers pick the values that override the configuration out
+    of a parsed command line or a method's arguments.
+    """
     fields = (field for struct in SECTIONS.values() for field in options_of(struct).values())
     return frozenset(field.option.keyword for field in fields) - {""}
 
 
 class Setting(NamedTuple):
-    """One option such as ``--Cluster.n=4`` of a command line."""
+    """One configuration option from a command line, split into its three parts.
+
+    ``--Cluster.n=4`` has the section "Cluster", the option "n" and the value "4", which is
+    still an unchecked string. Such settings override the configuration files.
+    """
 
     section: str
     option: str
@@ -64,7 +75,11 @@ class MisusedOption(ConfigurationError):
 
 
 def sections_of(command: Command) -> Sections:
-    """Return the sections that a command uses, by name."""
+    """Return the configuration sections that a command accepts, as structs by name.
+
+    For example, ipenginez accepts ``Engine``, as in ``c.Engine.startup_code``. The fields of
+    the structs are the valid options, from which files are checked and help is written.
+    """
     match command:
         case "ipcontrollerz":
             return options.SECTIONS

@@ -49,7 +49,12 @@ FORWARDING_PAUSE_S, FORWARDING_PAUSE_MAX_S = 0.5, 10.0
 
 
 class KubernetesController(KubernetesJob, ControllerInJob):
-    """A controller as a Job of Kubernetes."""
+    """The launcher that runs a controller in the pod of a Kubernetes Job.
+
+    Users choose it with ``controller="kubernetes"``, so that engines in other pods can reach
+    the controller. Clients outside Kubernetes connect through a local port that `kubectl`
+    forwards to the pod.
+    """
 
     Options: ClassVar[type[KubernetesControllerOptions]] = KubernetesControllerOptions
     _config: KubernetesControllerOptions
@@ -69,7 +74,12 @@ class KubernetesController(KubernetesJob, ControllerInJob):
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: LaunchContext) -> Self:
-        """Attach to a Job that another process has created; it may have ended."""
+        """Return a launcher for a controller's Job that another process has created.
+
+        `facts` is its entry in the cluster file; the Job may have ended. If clients reached the
+        pod through a forwarded port that does not answer any more, this process forwards that
+        port again.
+        """
         controller = super().from_facts(facts, place)
         with contextlib.suppress(FileNotFoundError):  # it is not ready yet
             controller._secrets = read_secrets(place.profile_dir, place.cluster_id)
@@ -122,7 +132,12 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         return self._write_files(here, there)
 
     def _write_files(self, here: str, there: str) -> ConnectionInfo:
-        """Write the connection files: `here` is an address for this host, `there` for pods."""
+        """Write the connection files with the pod's addresses; return the clients' info.
+
+        `here` is the controller's URL for this host, often a forwarded local port, and `there`
+        is its URL for other pods. Clients get `here` as their first address, and engines get
+        `there`.
+        """
         urls = {"client": [here, there], "engine": [there, here], "recorder": []}
         common = {"ipc_url": "", "host": self._name, "host_id": "", "shared_memory": ""}
         infos = {
@@ -136,7 +151,11 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         return answers(info.tcp_urls[0])
 
     def _forward(self, url: str) -> None:
-        """Forward the local port in `url` to the controller's pod, for as long as it runs."""
+        """Forward the local port in `url` to the controller's pod, for as long as it runs.
+
+        A pod's address is unreachable from outside Kubernetes, so clients on this host connect
+        to this port instead. ``kubectl port-forward`` is started again whenever it exits.
+        """
         ports = f"{Listening.of(url).port}:{Listening.of(self._secrets.bind_urls[-1]).port}"
         command = [*self.system.kubectl, "port-forward", f"job/{self._name}", ports]
         command = until_eof([*command, f"--address={LOOPBACK}"])

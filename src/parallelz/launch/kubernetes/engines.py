@@ -134,7 +134,12 @@ class KubernetesJob(BatchJobs):
         self._config = self.check(self.launcher_options)
 
     def _own_image(self) -> str:
-        """Return the image of the pod in which this process runs."""
+        """Return the container image of the pod in which this process runs.
+
+        It is the default image for the cluster's pods, which need the same Python and
+        parallelz. If this process is in no pod, or cannot find it, raise ClusterError to ask
+        the user for an image.
+        """
         if IN_POD_VARIABLE in os.environ:
             command = ["kubectl", "get", "pod", socket.gethostname()]
             command.append("--output=jsonpath={.spec.containers[0].image}")
@@ -151,7 +156,11 @@ class KubernetesJob(BatchJobs):
         self._kubectl("create", "--filename=-", script=secret_manifest(self._name, files))
 
     def _files(self) -> dict[str, str]:
-        """Return the content of further files that the pods need, by name."""
+        """Return the content of further files for the pods' Secret, by file name.
+
+        Pods share no file system with this host, so this is how they get what they need to
+        start, such as the connection file of engines. Each subclass chooses its files.
+        """
         raise NotImplementedError
 
     def terminate(self) -> None:
@@ -208,14 +217,21 @@ class KubernetesJob(BatchJobs):
 
 
 class KubernetesEngines(KubernetesJob, JobEngines):
-    """A set of engines as a Job of Kubernetes."""
+    """The launcher that runs a set of engines in the pods of one Kubernetes Job.
+
+    Users choose it with ``engines="kubernetes"``. The pods get their connection file from a
+    Secret, so they need no file system in common with this host.
+    """
 
     Options: ClassVar[type[KubernetesOptions]] = KubernetesOptions
     _config: KubernetesOptions
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return the default number of engines: one pod."""
+        """Return how many engines to start if the user gives no number: one pod's worth.
+
+        That is the option `engines_per_pod`, which is 1 by default.
+        """
         return int(cls.check(launcher_options).engines_per_pod)
 
     def _scripts(self, variables: Path | None = None) -> list[str]:
@@ -225,7 +241,12 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         return [manifest]
 
     def _submit_successor(self, index: int) -> None:
-        """Replace the ended Job by a new one with a new Secret, and delete the old ones."""
+        """Replace the ended Job by a new one with a new Secret, and delete the old ones.
+
+        This brings engines back for tasks that still wait, for example after the Job has
+        reached its walltime. `index`, the position of the job in the set, is unused because the
+        set is a single Job.
+        """
         name, ended = self._name, self._ended
         self._reopen()
         try:
@@ -259,7 +280,11 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         )
 
     def shortfall(self) -> str:
-        """Return which pods have failed permanently while others run; "": none."""
+        """Return which pods have failed permanently while others run; "": none.
+
+        The text includes the end of their log. It becomes the error of a user who waits for all
+        engines, because those of these pods will never join.
+        """
         return super().shortfall() or "\n".join(
             f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
             f" {self._log_tail(job_id)}"

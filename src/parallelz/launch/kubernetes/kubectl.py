@@ -14,7 +14,11 @@ _INDEX = "batch.kubernetes.io/job-completion-index"
 
 
 class _Fact(msgspec.Struct, frozen=True, rename="camel"):
-    """A condition of an object, or the state of a container."""
+    """A condition of a Job or pod, or a container's state, parsed from kubectl's JSON.
+
+    Examples are the condition ``Failed`` of a Job, and a container that waits because of
+    ``ImagePullBackOff``. They tell whether a Job has ended, and why a pod does not run.
+    """
 
     type: str = ""
     status: str = ""
@@ -47,7 +51,11 @@ class _Metadata(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _Object(msgspec.Struct, frozen=True, rename="camel"):
-    """A Job, a pod or an event as `kubectl` reports it; or a list of these."""
+    """A Job, a pod or an event as `kubectl` reports it; or a list of these.
+
+    Its JSON output is decoded into this struct, which has only the fields that tell the state
+    of a Job and why its pods fail or wait. For a list, `items` has the objects.
+    """
 
     kind: str
     metadata: _Metadata = _Metadata()
@@ -57,7 +65,10 @@ class _Object(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class Kubernetes(JobSystem):
-    """The Jobs in one namespace.
+    """Builds the `kubectl` commands for Jobs in one namespace, and parses their output.
+
+    It runs nothing itself. With it, `BatchQueue` submits, polls and cancels Jobs of Kubernetes
+    just as it does the jobs of a batch system.
 
     Parameters
     ----------
@@ -81,15 +92,27 @@ class Kubernetes(JobSystem):
         self.cancel = (*self.delete, "--cascade=foreground", "job")
 
     def get(self, *what: str) -> list[str]:
-        """Return the command that describes objects."""
+        """Return the ``kubectl get`` command that prints the objects `what` as JSON.
+
+        For example, ``get("job", name)`` asks for one Job. A missing object is not an error, so
+        polling a Job that was deleted does not look like an outage.
+        """
         return [*self.kubectl, "get", "--output=json", "--ignore-not-found", *what]
 
     def pods_of(self, job_id: str) -> str:
-        """Return the option that selects the pods of a Job."""
+        """Return the ``--selector`` option of `kubectl` that matches all pods of a Job.
+
+        Kubernetes chooses the names of pods itself, so commands such as ``kubectl logs`` find
+        them by the label with the Job's name, `job_id`.
+        """
         return f"--selector=batch.kubernetes.io/job-name={job_id}"
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of Jobs."""
+        """Return the ``kubectl get job`` command that prints the named Jobs as JSON.
+
+        It is run periodically to notice when Jobs start or end, and `states` parses its output.
+        `user` is ignored.
+        """
         return self.get("job", *job_ids)
 
     def states(self, output: str) -> dict[str, Job]:
@@ -97,7 +120,11 @@ class Kubernetes(JobSystem):
         return {each.metadata.name: _job(each.status) for each in _listed(output)}
 
     def pods_command(self, job_id: str) -> list[str]:
-        """Return the command that describes the pods of a Job."""
+        """Return the ``kubectl get pods`` command that prints the pods of a Job as JSON.
+
+        A Job's own status lacks the details. Its pods show exit codes, and why a container does
+        not start, which error messages pass on to the user.
+        """
         return self.get("pods", self.pods_of(job_id))
 
     def failures(self, output: str, *, with_replaced: bool = False) -> dict[str, Job]:
@@ -117,7 +144,12 @@ class Kubernetes(JobSystem):
         }
 
     def with_pods_last(self, log: str, names: Iterable[str]) -> str:
-        """Move the lines of some pods to the end of the output of ``kubectl logs --prefix``."""
+        """Move the lines of some pods to the end of the output of ``kubectl logs --prefix``.
+
+        `log` is that output, and `names` are the pods that have failed. Error messages show
+        only the end of the log, where the output of healthy pods would otherwise hide the
+        cause.
+        """
         prefixes = tuple(f"[pod/{name}/" for name in names)
         # Not by lines: progress bars add some without a prefix, and the last may have no end.
         parts = [part.removesuffix("\n") for part in re.split(r"(?=\[pod/)", log) if part]
@@ -125,7 +157,11 @@ class Kubernetes(JobSystem):
         return "".join(f"{part}\n" for part in parts)
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that shows how the pods of a Job ended."""
+        """Return a list with the one command that shows how the pods of a Job ended.
+
+        A Job's own status has no exit code for a failure, so `end` takes it from the output of
+        this command.
+        """
         return [self.pods_command(job_id)]
 
     def end(self, output: str) -> Job | None:
@@ -141,7 +177,12 @@ class Kubernetes(JobSystem):
         return [self.pods_command(job_id), self.get("events", events)]
 
     def why(self, output: str) -> str:
-        """Return the distinct reasons why pods are not running."""
+        """Return the distinct reasons why pods are not running, as one text for the user.
+
+        `output` is the JSON of pods or events from one of the `why_commands`. A reason is, for
+        example, that no node has room or that the image cannot be pulled. Equal reasons are
+        counted, as in "3 pods: ...".
+        """
         counts = Counter(reason for each in _listed(output) for reason in _obstacles(each))
         return "; ".join(
             f"{count} pods: {reason}" if count > 1 else reason

@@ -77,7 +77,11 @@ spec:
 
 
 class PodOptions(JobNeeds, frozen=True):
-    """What any pod asks for, whether it runs engines or a controller."""
+    """The options that the Kubernetes launchers of engines and of a controller share.
+
+    Users set them to choose the image, the namespace and the resources of the pods, or to
+    supply a manifest of their own.
+    """
 
     image: Annotated[
         str,
@@ -110,7 +114,11 @@ class PodOptions(JobNeeds, frozen=True):
 
 
 class KubernetesOptions(PodOptions, frozen=True):
-    """What the pods of engines ask for."""
+    """The options for engines that run in the pods of a Kubernetes Job.
+
+    Set them in `launcher_options` to choose the image, the namespace, the resources of each
+    engine and how many engines share a pod.
+    """
 
     engines_per_pod: Annotated[int, Option("how many engines share a pod")] = 1
     gpus: Annotated[
@@ -125,7 +133,11 @@ class KubernetesOptions(PodOptions, frozen=True):
 
 
 class KubernetesControllerOptions(PodOptions, frozen=True):
-    """What the pod of a controller asks for."""
+    """The options for a controller that runs in a pod of Kubernetes.
+
+    Set them in `controller_launcher_options` to choose the pod's image, namespace, cores and
+    memory.
+    """
 
 
 def engines_expression(counts: list[int]) -> str:
@@ -140,7 +152,11 @@ def engines_expression(counts: list[int]) -> str:
 
 
 def job_name(words: str, suffix: str) -> str:
-    """Return a name that Kubernetes accepts; `suffix` distinguishes it from earlier ones."""
+    """Return a valid name for a Kubernetes Job, such as ``parallelz-engines-1-3fa9c2``.
+
+    `words` describe the Job. They are shortened and reduced to lowercase letters, digits and
+    hyphens, as Kubernetes requires. `suffix` distinguishes the Job from earlier ones.
+    """
     start = "parallelz-" + re.sub(r"[^a-z0-9]+", "-", words.lower())
     return f"{start[: NAME_LENGTH_MAX - len(suffix) - 1].rstrip('-')}-{suffix}"
 
@@ -148,7 +164,11 @@ def job_name(words: str, suffix: str) -> str:
 def engines_manifest(
     options: KubernetesOptions, engine: EngineOptions, n: int, *, name: str, now_s: float
 ) -> str:
-    """Return the Job for `n` engines.
+    """Return the YAML manifest of a Kubernetes Job whose pods run `n` engines in all.
+
+    `kubectl` creates the Job from this text. `options` describe the pods, `engine` the engines
+    in them, and `name` names the Job and its Secret. From `now_s`, the current Unix time, the
+    pods compute when to drain their engines before the walltime ends.
 
     Raises
     ------
@@ -191,7 +211,10 @@ def controller_manifest(
     name: str,
     owner_silence_s: float | None,
 ) -> str:
-    """Return the Job for a controller.
+    """Return the YAML manifest of a Kubernetes Job whose one pod runs a controller.
+
+    `kubectl` creates the Job from this text. `name` names the Job and its Secret. A process
+    that owns the cluster changes that Secret regularly, to show that it is alive.
 
     Parameters
     ----------
@@ -291,6 +314,10 @@ def secret_manifest(name: str, files: Mapping[str, str]) -> str:
 
 
 def owned_by_job(name: str, uid: str) -> str:
-    """Return a patch with which Kubernetes removes an object together with a Job."""
+    """Return a JSON patch that makes the Job with this `name` and `uid` own an object.
+
+    Kubernetes then removes the object together with the Job. It is applied to the Job's Secret,
+    so that the cluster's keys do not stay behind if this process is killed.
+    """
     owner = {"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid}
     return json.dumps({"metadata": {"ownerReferences": [owner]}})
