@@ -62,7 +62,10 @@ class ParallelzError(Exception):
     parallelz_results: dict[int, Any]
 
     def _render_traceback_(self) -> list[str]:
-        """Return the traceback for IPython."""
+        """Return the lines that IPython shows for this error, instead of its own traceback.
+
+        They leave out the frames of parallelz and IPython, so that you see only your own code.
+        """
         return rendered_traceback(self)
 
 
@@ -129,7 +132,11 @@ class ImpossibleDependency(UnmetDependency):
 
 
 class InvalidDependency(ImpossibleDependency):
-    """The task can never run, because its dependency is invalid."""
+    """The task can never run, because its dependency is invalid.
+
+    For example, `after` or `follow` was given something that is not a task, or the cluster uses
+    the scheme ``pure``, in which no task can depend on another.
+    """
 
 
 class DependencyTimeout(TaskTimeout, ImpossibleDependency):
@@ -172,11 +179,19 @@ class CannotCache(ParallelzError):
 
 
 class UnknownFunction(ParallelzError):
-    """A task refers to a function whose definition is missing here, or was dropped."""
+    """A task refers to a function whose definition is missing here, or was dropped.
+
+    A function is sent once, and its tasks then name it only by a hash. This error means that
+    the process which received the task has no function for that hash, so the task cannot run.
+    """
 
 
 class NotRecorded(ParallelzError, LookupError):
-    """The database does not have the data, for example because they were too large."""
+    """The cluster's history of tasks lacks the data that you asked for.
+
+    For example, a task cannot be submitted again if its function or arguments were too large
+    for the database. Call the function again instead.
+    """
 
 
 class NothingToDebug(ParallelzError):
@@ -192,7 +207,11 @@ class ClientClosed(ParallelzError):
 
 
 class ConnectionFileError(ClusterError):
-    """A connection file is missing or cannot be used."""
+    """A connection file is missing or cannot be used.
+
+    That file tells clients and engines the address and the keys of a cluster's controller, so
+    they cannot connect without it.
+    """
 
 
 class RemoteError(ParallelzError):
@@ -315,7 +334,11 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
     tb_limit = 4
 
     def __new__(cls, message: str, elist: Sequence[Failure | Exception]) -> Self:
-        """Return an instance of a class that derives from the common class of the failures."""
+        """Return an instance of a class that derives from the common class of the failures.
+
+        So if all calls have failed with a ValueError, ``except ValueError`` catches the
+        combined error, too.
+        """
         failures = _flattened(elist)
         kind = _composite_like(failures) if cls is CompositeError else cls
         return super().__new__(kind, message, _for_display(failures))  # type: ignore[return-value]
@@ -345,7 +368,11 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
         return (CompositeError, (self.message, self.failures), self.__notes__)
 
     def render_traceback(self, excid: int | None = None) -> list[str]:
-        """Return the traceback of failure number `excid` as lines; None: those of the first."""
+        """Return the engine's traceback of one failed call, or of the first few, as lines.
+
+        `excid` is the index of the failure. With None, the lines cover the first `tb_limit`
+        failures, and say how many more there are. Use it to log where the calls failed.
+        """
         if excid is not None:
             return _lines_of(self._failure(excid))
         lines = [line for e in self.failures[: self.tb_limit] for line in (*_lines_of(e), "")]
@@ -361,7 +388,11 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
     print_tracebacks = print_traceback  # its name of 2011
 
     def raise_exception(self, excid: int = 0) -> NoReturn:
-        """Raise failure number `excid`; IndexError if there is none."""
+        """Raise the exception of one failed call by itself, instead of the whole group.
+
+        Use it to handle or inspect a single failure. `excid` is its index in `failures`;
+        IndexError is raised if there is no such failure.
+        """
         failure = self._failure(excid)
         behind = failure.__context__
         try:
@@ -378,7 +409,11 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
 
 
 class AlreadyDisplayedError(RemoteError):
-    """Errors that were shown as they arrived. Its text is only their count."""
+    """Errors that were shown as they arrived. Its text is only their count.
+
+    Magics such as ``%%px`` raise it so that the cell still fails, without printing the same
+    tracebacks again. `original_error` has the details.
+    """
 
     def __init__(self, original_error: RemoteError) -> None:
         self.original_error = original_error
@@ -397,14 +432,22 @@ class AlreadyDisplayedError(RemoteError):
         return (type(self), (self.original_error,))
 
     def render_traceback(self) -> list[str]:
-        """Return one line: the count of errors."""
+        """Return one line: the count of errors.
+
+        IPython shows this, such as ``3 errors``, instead of a traceback, because the tracebacks
+        were printed when the errors arrived.
+        """
         return [str(self)]
 
     _render_traceback_ = render_traceback
 
 
 class Failure(NamedTuple):
-    """One entry of `CompositeError.elist`."""
+    """The description of one failed call, as an entry of `CompositeError.elist`.
+
+    It has the name of the exception's class (`ename`), its message (`evalue`), the engine's
+    traceback as text, and `engine_info`, which says where the call ran.
+    """
 
     ename: str
     evalue: str
@@ -413,24 +456,38 @@ class Failure(NamedTuple):
 
     @classmethod
     def of(cls, error: Exception) -> Self:
-        """Return the entry for any exception."""
+        """Return the class name, message, traceback and engine of an exception, as a `Failure`.
+
+        `CompositeError` lists its failures in this form. An error that is no `RemoteError` gets
+        an empty traceback and no engine.
+        """
         if isinstance(error, RemoteError):
             return cls(error.ename, error.evalue, error.traceback, error.engine_info)
         return cls(type(error).__name__, str(error), "", None)
 
     @property
     def summary(self) -> str:
-        """The name of the error and its message."""
+        """The error in short, such as ``ValueError: bad input``: its class and its message.
+
+        The text of a `CompositeError` shows this for each failed call.
+        """
         return f"{self.ename}: {self.evalue}"
 
     @property
     def frames(self) -> tuple[str, ...]:
-        """The lines of the traceback that failures at the same place have in common."""
+        """The lines of the traceback that failures at the same place have in common.
+
+        These are the indented lines, with files and code, but not the error's message.
+        Comparing them lets a `CompositeError` show a repeated traceback only once.
+        """
         return tuple(line for line in self.traceback.splitlines() if line.startswith("  "))
 
 
 def collect_exceptions(results: Sequence[R] | Mapping[object, R], method: str) -> object:
     """Return `results` unchanged if there is no exception among them.
+
+    Use it on a list or dict of results in which failed calls have left their exceptions, to
+    raise them all as one error. `method` is the function's name for the message.
 
     Raises
     ------
@@ -445,7 +502,10 @@ def collect_exceptions(results: Sequence[R] | Mapping[object, R], method: str) -
 
 
 def failure_count(failed: int, total: int, method: str) -> str:
-    """Return how many calls of how many failed, as a sentence."""
+    """Return a sentence such as "2 of 5 calls of f failed", to head a `CompositeError`.
+
+    `method` is the name of the function. If it is empty, the sentence names none.
+    """
     calls = f"calls of {method}" if method else "calls"
     return f"{failed} of {total} {calls} failed"
 
@@ -457,7 +517,11 @@ _HEAP_TYPE = 1 << 9  # Py_TPFLAGS_HEAPTYPE: made by a class statement, not in C
 
 
 class ExceptionState(NamedTuple):
-    """The state of an exception, without its traceback."""
+    """An exception's class, arguments and attributes, without its traceback.
+
+    An engine's exception travels to the client in this form. It is rebuilt there without
+    calling its constructor, whose parameters need not match `args`.
+    """
 
     original: type  # of exceptions
     args: tuple[object, ...]
@@ -467,7 +531,12 @@ class ExceptionState(NamedTuple):
 
 
 class Chained(NamedTuple):
-    """The cause or the context of an exception."""
+    """The cause or the context of an exception.
+
+    That is the earlier exception which it was raised from, or which was being handled. It
+    travels with an engine's error, so that the client can show the whole chain. `ename` is the
+    name of its class, and `evalue` is its message.
+    """
 
     state: ExceptionState
     ename: str
@@ -477,7 +546,12 @@ class Chained(NamedTuple):
 def exception_state(
     error: BaseException, as_class: type[BaseException] | None = None
 ) -> ExceptionState:
-    """Return a state from which `remote_error` makes an equal exception of class `as_class`."""
+    """Return an exception's class, `args` and attributes, from which it can be rebuilt.
+
+    `remote_error` makes an equal exception from them without calling the constructor, which
+    plain unpickling would do with possibly wrong arguments. `as_class` is recorded instead of
+    the error's own class: for a `RemoteError`, the class that the engine raised.
+    """
     if isinstance(error, CompositeError):
         return ExceptionState(CompositeError, (error.message, error.failures), {})
     original = type(error) if as_class is None else as_class
@@ -531,7 +605,13 @@ def remote_error(
 
 
 def _catchable(original: type[BaseException]) -> Iterator[type[Exception]]:
-    """Yield the class of an exception, and its bases that a `RemoteError` is not anyway."""
+    """Yield the classes that a `RemoteError` may derive from to imitate `original`.
+
+    That class comes first, so that the user's ``except`` clause matches. Its bases follow, in
+    case it cannot be subclassed, except those that a `RemoteError` has anyway. Nothing is
+    yielded for classes such as SystemExit and StopIteration, which would end the client's
+    program or loop.
+    """
     if issubclass(original, Exception) and not issubclass(
         original, StopIteration | StopAsyncIteration
     ):
@@ -542,7 +622,12 @@ def _catchable(original: type[BaseException]) -> Iterator[type[Exception]]:
 
 
 def as_original(error: Exception) -> Exception:
-    """Return the engine's exception with its exact class, if possible, caused by `error`."""
+    """Turn a `RemoteError` back into an exception of exactly the class that the task raised.
+
+    This is for interfaces that raise a task's own exception, as `multiprocessing.Pool` does.
+    `error` becomes its cause, so that the engine's traceback is still shown. If the class is
+    not known, `error` itself is returned.
+    """
     original = error._original if isinstance(error, RemoteError) else None
     if original is None or not issubclass(original, Exception):
         return error
@@ -552,7 +637,11 @@ def as_original(error: Exception) -> Exception:
 
 
 def _instance_of(kind: type[Exception], state: ExceptionState) -> Exception:
-    """Create an exception without calling its constructor."""
+    """Create an exception of class `kind`, with the `args` and attributes in `state`.
+
+    This rebuilds an exception that an engine has raised. Its constructor is not called, because
+    that may take other parameters than `args`.
+    """
     native = kind
     while native.__flags__ & _HEAP_TYPE:
         assert native.__base__ is not None
@@ -570,7 +659,11 @@ def _instance_of(kind: type[Exception], state: ExceptionState) -> Exception:
 
 @functools.lru_cache(maxsize=256)
 def _derive(base: type, original: type) -> type:
-    """Return a class that has the name of `base`, and derives from both."""
+    """Return a class that has the name of `base`, and derives from it and from `original`.
+
+    `base` is `RemoteError` or `CompositeError`, and `original` is the class that a task has
+    raised. So both ``except RemoteError`` and, say, ``except ValueError`` catch its instances.
+    """
     if issubclass(original, base):
         return original
     namespace = {"__module__": __name__, "__doc__": base.__doc__}
@@ -591,7 +684,11 @@ def _flattened(elist: Sequence[Failure | Exception]) -> list[Exception]:
 
 
 def _for_display(failures: Sequence[Exception]) -> list[Exception]:
-    """Return the failures; those that repeat an engine's traceback are copies without it."""
+    """Return the failures of a `CompositeError`, with each engine's traceback only once.
+
+    A failure that repeats an earlier traceback is replaced by a copy without it. Otherwise
+    Python would print the same traceback for each call that has failed at the same place.
+    """
     shown = list(failures)
     seen: set[tuple[str, ...]] = set()
     for index, failure in enumerate(failures[:GROUP_WIDTH]):
@@ -605,7 +702,11 @@ def _for_display(failures: Sequence[Exception]) -> list[Exception]:
 
 
 def _composite_like(failures: Sequence[Exception]) -> type[CompositeError]:
-    """Return a `CompositeError` that derives from the most specific common class, if any."""
+    """Return the subclass of `CompositeError` that also has the failures' common class.
+
+    So ``except ValueError`` catches a group of ValueErrors. The most specific class that Python
+    allows is chosen. If there is none, return `CompositeError` itself.
+    """
     kinds = tuple(dict.fromkeys(map(type, failures))) or (Exception,)
     common: list[type] = [
         kind
@@ -634,7 +735,11 @@ def _lines_of(failure: Exception) -> list[str]:
 
 
 def _added_notes(error: Exception) -> list[str]:
-    """Return the notes of an error, without the engine's traceback."""
+    """Return the notes of an error, without the engine's traceback.
+
+    A `RemoteError` keeps that traceback as its first note. Code that prints the traceback
+    itself uses this to show the other notes, such as hints, without repeating it.
+    """
     notes: list[str] = getattr(error, "__notes__", [])
     if isinstance(error, RemoteError) and not isinstance(error, CompositeError):
         return notes[1:] if error.traceback else notes
@@ -642,19 +747,31 @@ def _added_notes(error: Exception) -> list[str]:
 
 
 def rendered_traceback(error: BaseException) -> list[str]:
-    """Return the traceback as Python shows it, but without frames of parallelz and IPython."""
+    """Return the traceback as Python shows it, but without frames of parallelz and IPython.
+
+    The result is a list of lines to show to the user, who then sees only their own code.
+    Notebook cells appear under names such as ``Cell In[2]``.
+    """
     report = TracebackException.from_exception(error)
     _leave_out_ours(report)
     return with_names_of_cells("".join(report.format())).splitlines()
 
 
 def has_our_frames(trace: types.TracebackType | None) -> bool:
-    """Return whether code of parallelz was running when an error was raised."""
+    """Return whether code of parallelz was running when an error was raised.
+
+    `trace` is the error's traceback. If so, it is shown without the frames of parallelz, as
+    after Ctrl-C during a wait for results. Other tracebacks are left as they are.
+    """
     return any(frame.f_code.co_filename.startswith(PACKAGE_DIR) for frame, _ in walk_tb(trace))
 
 
 def users_frames(frames: Sequence[FrameSummary]) -> list[FrameSummary]:
-    """Return the frames that belong neither to parallelz nor to IPython."""
+    """Return the frames that belong neither to parallelz nor to IPython.
+
+    Tracebacks are shortened to these, so that the user sees their own code and not the
+    internals of the library.
+    """
     packages = (sys.modules.get(name) for name in (__package__, "IPython"))
     skipped = tuple(str(Path(p.__file__ or "").parent) + os.sep for p in packages if p)
     skipped += (contextlib.__file__,)  # they lie between our own
@@ -662,7 +779,11 @@ def users_frames(frames: Sequence[FrameSummary]) -> list[FrameSummary]:
 
 
 def _leave_out_ours(report: TracebackException) -> None:
-    """Remove frames that are not the user's, unless there are no others."""
+    """Remove the frames of parallelz and IPython from a traceback report, in place.
+
+    The user then sees only their own code, also in the error's cause and context. A traceback
+    that has no other frames is left whole.
+    """
     if stack := users_frames(report.stack):
         report.stack[:] = stack
     for other in (report.__cause__, report.__context__):

@@ -31,7 +31,12 @@ PROGRAM_LENGTH = 4
 
 
 def digest_of(parts: Iterable[bytes | memoryview]) -> Digest:
-    """Return the digest of a definition, from its pickle followed by its buffers."""
+    """Return a 16-byte hash of the concatenated `parts`, which identifies them by content.
+
+    For a function's definition, the parts are its pickle followed by its buffers. Tasks name
+    their function by this digest, so that it need not be sent with each. Keys of stored results
+    are made with it, too.
+    """
     made = hashlib.blake2b(digest_size=_DIGEST_SIZE)
     for part in parts:
         made.update(part)
@@ -47,12 +52,20 @@ def program_of(session_id: SessionId) -> str:
 
 
 def task_id_of(session_id: SessionId, number: int) -> TaskId:
-    """Return the id of a client's task with this number."""
+    """Return the id of a task, ``<session>-<number>``, which users know as ``msg_id``.
+
+    `session_id` identifies the client, and `number` counts its tasks. So each client can make
+    unique ids without asking the controller.
+    """
     return TaskId(f"{session_id}-{number}")
 
 
 class TaskIds(Sequence[TaskId]):
-    """The ids of tasks of one client, which are only made if somebody needs each of them."""
+    """A read-only sequence of the ids of one client's tasks, which builds each on demand.
+
+    It holds only the client's session id and the task numbers. So a large batch of tasks costs
+    no string for each, unless somebody reads them.
+    """
 
     def __init__(self, session_id: SessionId, numbers: Sequence[int]) -> None:
         self.session_id = session_id
@@ -66,12 +79,19 @@ class TaskIds(Sequence[TaskId]):
 
 
 def session_of(task_id: TaskId) -> SessionId:
-    """Return the session of the client that submitted a task."""
+    """Return the session of the client that submitted a task.
+
+    A task id has the form ``<session>-<number>``, so any process can tell whose task it is
+    without a lookup.
+    """
     return SessionId(task_id.rpartition("-")[0])
 
 
 def number_of(task_id: TaskId) -> int:
     """Return the number of a task, counted from 0 for each client.
+
+    It is the last part of the id, ``<session>-<number>``. Batches of tasks are described by
+    these numbers, which is more compact than their ids.
 
     Raises
     ------
@@ -82,7 +102,11 @@ def number_of(task_id: TaskId) -> int:
 
 
 def parse_task_id(text: str) -> tuple[SessionId, int] | None:
-    """Return the session and the number in a task id; None if it is not a task id."""
+    """Return the session and the number in a task id; None if it is not a task id.
+
+    For example, ``"ab12-7"`` gives ``("ab12", 7)``: the client that submitted the task, and the
+    task's number there. It never raises, so it suits ids that a user may have typed.
+    """
     session_id, _, digits = text.rpartition("-")
     if not (digits.isascii() and digits.isdecimal()):
         return None
@@ -128,7 +152,12 @@ def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
-    """Return the place behind the consecutive numbers from `place` on."""
+    """Return the index at which the run of consecutive numbers from index `place` ends.
+
+    The run has at most `count_max` numbers, and the index is the one after its last. For
+    example, ``[4, 5, 6, 9]`` gives 3 from place 0. Callers can so handle a run of task numbers
+    as one range.
+    """
     end_max = min(place + count_max, len(numbers))
     if isinstance(numbers, range):
         return end_max

@@ -8,31 +8,51 @@ from typing import Any
 
 
 def running_shell() -> Any:  # noqa: ANN401 - IPython need not be installed
-    """Return the shell that runs in this process, or None."""
+    """Return the IPython shell that runs in this process, or None in plain Python.
+
+    It does not import IPython, which is slow to load and need not be installed. So any code can
+    check cheaply whether features for IPython and notebooks apply.
+    """
     # Another thread may be in the middle of importing IPython.
     get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
     return None if get_ipython is None else get_ipython()
 
 
 def is_notebook() -> bool:
-    """Return whether this process runs the cells of a notebook."""
+    """Return whether this process runs the cells of a notebook.
+
+    That is so in a Jupyter kernel, but not in IPython in a terminal. It decides, for example,
+    whether rich output of tasks is displayed, and how the debugger gets its input.
+    """
     return hasattr(running_shell(), "kernel")
 
 
 def is_interactive() -> bool:
-    """Return whether this process is a prompt or a notebook."""
+    """Return whether this process is a Python or IPython prompt or a notebook, not a script.
+
+    There the user is likely to go on working. So, for example, the cluster of a map is kept for
+    the next one.
+    """
     return hasattr(sys, "ps1") or running_shell() is not None
 
 
 def name_of_cell(file: str) -> str:
-    """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are."""
+    """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are.
+
+    IPython compiles each cell under a made-up file name, which would mean nothing to the user
+    in a traceback or a stack.
+    """
     compiler = getattr(running_shell(), "compile", None)
     cell = getattr(compiler, "format_code_name", lambda _: None)(file)  # not in IPython 7
     return " ".join(cell) if cell else file
 
 
 def with_names_of_cells(traceback: str) -> str:
-    """Return a traceback in which cells have their names."""
+    """Return a traceback's text with names such as ``Cell In[2]`` for notebook cells.
+
+    They replace the made-up file names under which IPython compiles cells, so that the user can
+    find the line that has failed.
+    """
     return re.sub(
         r'File "([^"\n]+)"', lambda file: f'File "{name_of_cell(file[1])}"', traceback
     )

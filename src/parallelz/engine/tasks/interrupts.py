@@ -51,7 +51,11 @@ class Interrupts:
         self._waker.wake()
 
     def send_sigint(self) -> None:
-        """Interrupt whatever runs; called by the I/O thread."""
+        """Send SIGINT to the engine's main thread, to interrupt whichever task runs.
+
+        The I/O thread calls this when an interrupt names no particular task. An idle engine
+        ignores the signal.
+        """
         self._is_sigint_pending = signal.getsignal(signal.SIGINT) == self.on_sigint
         self.due_s = min(self.due_s, time.monotonic() + INTERRUPT_PERIOD_S)
         signal_main_thread(signal.SIGINT)

@@ -33,6 +33,9 @@ VANISHED_DELAY_S = 0.5  # so that the controller hears of a vanished input befor
 class KeptResults:
     """Knows which tasks must leave their results on this host, and stores those results.
 
+    A large result that later tasks need, or one of a task with ``keep=True``, goes to a file.
+    The controller then gets only a small reference, instead of the data.
+
     The controller's orders for that arrive in both threads of the engine.
     """
 
@@ -44,7 +47,12 @@ class KeptResults:
         self._required_ends: dict[str, int] = {}  # by client: no later task has keep=True
 
     def add(self, order: KeepResults) -> None:
-        """Record the controller's order to keep results; it may arrive while the task runs."""
+        """Record the controller's order to keep the results of some tasks on this host.
+
+        Those results are then written to files instead of being sent. The order may arrive
+        while the task runs, so this also wakes the thread that waits for it with a finished
+        result.
+        """
         with self._changed:
             self._orders.append(order)
             if order.is_required:
@@ -55,7 +63,11 @@ class KeptResults:
             self._changed.notify()
 
     def is_required(self, task: QueuedTask) -> bool:
-        """Return whether a task has ``keep=True``, so that even small results stay here."""
+        """Return whether a task has ``keep=True``, so that even small results stay here.
+
+        Without that option, a result is only stored on this host if it is large, and is sent to
+        the controller if storing it fails.
+        """
         if task.number >= self._required_ends.get(task.session_id, 0):
             return False
         with self._changed:

@@ -86,7 +86,12 @@ class Leftovers:
             self._publish()
 
     def make_room(self) -> None:
-        """Drop the frames of failed tasks if memory is short; called from any thread."""
+        """Drop the frames of failed tasks if memory is short; called from any thread.
+
+        The engine keeps those stack frames, with all their variables, so that the user can
+        debug the failure later. It gives that up so that the running task does not run out of
+        memory.
+        """
         nbytes = debugging.kept.nbytes
         if nbytes > NOISE_BYTES and (
             resident_bytes(os.getpid()) > self._limit or is_short(nbytes)
@@ -113,7 +118,11 @@ class Leftovers:
 
 
 def _passing_bytes() -> int:
-    """Return how much more memory the last task needed at its peak, plus shared memory."""
+    """Return how much more memory the last task needed at its peak, plus shared memory.
+
+    Both come on top of the engine's private memory between tasks. The prediction of a leak adds
+    them, because the engine must stay below its memory limit during a task, too.
+    """
     pages = own_pages()
     return pages.peak - pages.total + pages.shared
 
@@ -132,7 +141,11 @@ class Leak:
         self._step = 0
 
     def has_grown(self, size: int) -> bool:
-        """Return whether `size` exceeds the recorded size by over 1 % of the memory limit."""
+        """Return whether `size` exceeds the recorded size by over 1 % of the memory limit.
+
+        `size` is the engine's memory between two tasks, in bytes. Smaller growth counts as
+        noise, and not as a sign of a memory leak.
+        """
         return size > self._size + STEP_SHARE * self._limit
 
     def is_critical(self, size: int, passing_bytes: int) -> bool:
@@ -145,7 +158,11 @@ class Leak:
         return step > 0 and size + passing_bytes + 2 * step > self._limit
 
     def note(self, size: int) -> None:
-        """Record the engine's size, and by how much it has grown, if the growth is notable."""
+        """Record the engine's size, and by how much it has grown, if the growth is notable.
+
+        Notable means more than 1 % of the memory limit. `is_critical` compares the next growth
+        with this one, to tell a steady leak from data that were loaded once.
+        """
         if self.has_grown(size):
             self._size, self._step = size, size - self._size
 
@@ -163,7 +180,12 @@ class Variables:
         after_step.append(self._end_step)
 
     def would_be_lost(self) -> bool:
-        """Return whether the engine has variables that its replacement would not get again."""
+        """Return whether the engine has variables that its replacement would not get again.
+
+        These are global variables that users have set on it, other than by startup code or an
+        initializer. Such an engine is not replaced for a memory leak, because later tasks may
+        need them.
+        """
         return not self._present() <= self._restored
 
     def _present(self) -> set[tuple[str, int]]:

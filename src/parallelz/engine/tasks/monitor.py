@@ -51,6 +51,9 @@ _HELPERS = ("multiprocessing.forkserver", "resource_tracker")  # later tasks nee
 class TaskMonitor:
     """Collects a task's low-level output and peak memory, and ends its subprocesses on a stop.
 
+    Low-level output is what C code and subprocesses write past `sys.stdout`. The output and the
+    peak memory go into the task's report. A task that is cancelled leaves no programs running.
+
     Parameters
     ----------
     after_task
@@ -395,6 +398,10 @@ class TaskMonitor:
 
 
 def _is_helper(process: Process) -> bool:
-    """Return whether `multiprocessing` has started this process for its own needs."""
+    """Return whether `multiprocessing` has started this process for its own needs.
+
+    These are its fork server and its resource tracker. Later tasks need them, too, so they are
+    spared when the subprocesses of a stopped task are ended.
+    """
     command = " ".join(descendants.command_of(process.pid))
     return any(f"{name} import main" in command for name in _HELPERS)

@@ -57,6 +57,9 @@ class _Report(msgspec.Struct, gc=False):
 class LoggedResults:
     """The results of consecutive short tasks, which wait in the crash log until they are sent.
 
+    The crash log is memory that the engine shares with its supervisor, so that results survive
+    if the engine is killed. This class turns them into one message for the controller.
+
     Parameters
     ----------
     numbers
@@ -85,7 +88,12 @@ class LoggedResults:
         return self._log.last_completed(self._next, self._series.first + len(self._numbers) - 1)
 
     def take(self) -> _Report:
-        """Return one message with all results not taken yet; there must be at least one."""
+        """Return one message with all results not taken yet; there must be at least one.
+
+        They are the results of short tasks, read from the crash log (memory shared with the
+        supervisor). The controller gets them as one batch, and the next call continues after
+        them.
+        """
         series, first, last = self._series, self._next, self._last
         self._next = last + 1
         numbers = self._numbers[first - series.first : self._next - series.first]
@@ -137,7 +145,11 @@ def _kind_of(place: int, report: _Report) -> tuple[SessionId, int, int] | None:
 
 
 def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
-    """Return task numbers as a list, or [] if they are consecutive and need no listing."""
+    """Return task numbers as a list, or [] if they are consecutive and need no listing.
+
+    A message with a batch of results names its first task, so the list is only needed if there
+    are gaps. Leaving it out keeps the message small.
+    """
     in_a_row = range(numbers[0], numbers[0] + len(numbers))
     return [] if isinstance(numbers, range) or [*numbers] == [*in_a_row] else [*numbers]
 
@@ -184,7 +196,12 @@ class Results:
         buffers: Sequence[Buffer] = (),
         now_s: float | None = None,
     ) -> None:
-        """Add a task's result to those that wait to be sent."""
+        """Add a task's result to those that wait to be sent.
+
+        `result` is the report for the controller, and `buffers` has its large data. Waiting
+        lets several results share one message. `now_s` is the current monotonic time, from
+        which the delay of the first waiting result counts.
+        """
         with self._lock:
             self._close_latest()
             if not self._in_hand:
@@ -194,10 +211,12 @@ class Results:
             self.hold_buffers = True
 
     def begin(self, latest: LoggedResults | None) -> None:
-        """Register results of short tasks, which are sent as they appear in the crash log.
+        """Register a series of short tasks, whose results are sent from the crash log.
 
-        `latest` reads them from there. The unsent results of the previous such series join the
-        queue for sending. With None, no new series begins.
+        The crash log is memory shared with the supervisor. Short tasks write their results
+        straight there, which saves a call of `add` for each. `latest` reads them as they
+        appear. The unsent results of the previous series join the queue for sending. With None,
+        no new series begins.
         """
         with self._lock:
             self._close_latest()
@@ -211,15 +230,28 @@ class Results:
 
     @property
     def rescue_s(self) -> float:
-        """When the I/O thread should send the results, if the main thread has not."""
+        """When the I/O thread should send the results, if the main thread has not.
+
+        This is a monotonic time. The main thread holds results back to send several at once,
+        and may then be busy with a long task. Finished results must not wait for the end of
+        that.
+        """
         return self.since_s + self.extra_s + RESCUE_S
 
     def __bool__(self) -> bool:
-        """Return whether any result waits to be sent."""
+        """Return whether the result of any finished task waits to be sent to the controller.
+
+        Results that were sent, but are not acknowledged yet, do not count.
+        """
         return bool(self._in_hand or self._latest)
 
     def put_on(self, link: LinkEnd[ToEngine]) -> None:
-        """Put all unsent results on a link of the calling thread, which must flush it."""
+        """Put all unsent results on a link of the calling thread, which must flush it.
+
+        A link is a connection to the controller, and each of the engine's two threads has its
+        own. Results of consecutive tasks are merged into one message. They are remembered until
+        the controller acknowledges them, so that they can be sent again.
+        """
         with self._lock:
             reports, self._in_hand = self._in_hand, []
             if len(reports) > 1:
@@ -234,12 +266,11 @@ class Results:
             self._put[link.link].append((link.sender.put_count, reports))
 
     def put_at_once(self, start: int, message: TaskFinished, link: LinkEnd[ToEngine]) -> None:
-        """Send one result without buffers on a link, when no other result is waiting.
+        """Put one result without buffers on the link to the controller, without queueing it.
 
-        Parameters
-        ----------
-        start
-            See `QueuedTask.start`.
+        This is a shortcut that lowers the latency of a single task. No other result may be
+        waiting, and the caller must flush `link`. The result is remembered until the controller
+        acknowledges it. `start` is how many tasks the engine had started before this one.
         """
         report = _Report(start, 1, message)
         with self._lock:
@@ -247,7 +278,11 @@ class Results:
             self._put[link.link].append((link.sender.put_count, [report]))
 
     def settle(self, link: LinkEnd[ToEngine]) -> bool:
-        """Forget results that the controller has acknowledged; return whether any were."""
+        """Forget results that the controller has acknowledged; return whether any were.
+
+        Until then the engine keeps each result that it has sent on `link`, in case it must send
+        it again. This frees their memory, and marks their tasks as done in the work queue.
+        """
         put = self._put[link.link]
         count = link.acknowledged_count
         if not put or put[0][0] > count:
@@ -266,7 +301,11 @@ class Results:
         return True
 
     def unsettled(self) -> bool:
-        """Return whether any result is unsent, or not yet acknowledged by the controller."""
+        """Return whether any result is unsent, or not yet acknowledged by the controller.
+
+        If so, the engine's exit could lose results. An engine whose supervisor is gone
+        therefore waits a while for the acknowledgement.
+        """
         return bool(self or self._put["bulk"] or self._put["control"])
 
     def unacknowledged(self, name: LinkName) -> list[Item]:

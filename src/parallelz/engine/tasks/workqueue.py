@@ -63,17 +63,27 @@ class QueuedTask:
 
     @property
     def start(self) -> int:
-        """How many tasks the engine had started before this one."""
+        """How many tasks the engine had started before this one.
+
+        This serial number identifies the start in the engine's records of which results the
+        controller has acknowledged. Unlike `number`, it counts the tasks of all clients.
+        """
         return self.first_start + self.place
 
     @property
     def task_id(self) -> TaskId:
-        """The id of the task."""
+        """The id by which client and controller know this task: ``<session>-<number>``.
+
+        It is built on demand, because one object may stand for each task of a batch in turn.
+        """
         return task_id_of(self.session_id, self.numbers[self.place])
 
 
 class QueuedBatch(msgspec.Struct, gc=False):
     """Queued tasks of one client that call the same function.
+
+    This is the unit in an engine's queue, so that the many short tasks of a map need no object
+    each. `inputs` are results of other tasks that serve as arguments.
 
     Only a batch of one task can have `buffers` and `inputs`.
     """
@@ -96,7 +106,12 @@ class QueuedBatch(msgspec.Struct, gc=False):
     def of_task(
         cls, message: RunTask, function: DefinedFunction | None, buffers: Sequence[Buffer]
     ) -> QueuedBatch:
-        """Return a batch with the task of a message."""
+        """Return a batch of one task, from the controller's order to run a single task.
+
+        The engine's queue holds only batches. `buffers` came with the message, and are divided
+        between the task's own arguments and the results of other tasks that it takes.
+        `function` is None if the engine never received its definition.
+        """
         own, inputs = buffers, []
         if message.inputs:
             start = message.frame_count - sum(each.frame_count for each in message.inputs)
@@ -115,7 +130,12 @@ class QueuedBatch(msgspec.Struct, gc=False):
     def of_batch(
         cls, message: RunBatch, function: DefinedFunction | None, frames: Sequence[Buffer] = ()
     ) -> QueuedBatch:
-        """Return a batch with all tasks of a message."""
+        """Return an entry for the engine's queue, from the controller's order to run a batch.
+
+        The tasks all call `function`, which is None if the engine never received its
+        definition. `frames` are the buffers that came with the message, and hold pickled
+        arguments.
+        """
         numbers, items = message.each_number, with_frames(message.items, frames)
         places = iter(range(len(numbers)))
         batch = cls(message.session_id, numbers, message.run, function, items, places)
@@ -124,11 +144,19 @@ class QueuedBatch(msgspec.Struct, gc=False):
 
     @property
     def left_count(self) -> int:
-        """How many tasks have not started."""
+        """How many tasks of this batch have not started, and so can still be revoked.
+
+        At 0, the engine's queue drops the batch and goes on to the next one.
+        """
         return length_hint(self.places)
 
     def task(self, place: int, *, is_loaded: bool = True) -> QueuedTask:
-        """Return the task at index `place`, with its pickled arguments only if `is_loaded`."""
+        """Return the task at index `place`, with its pickled arguments only if `is_loaded`.
+
+        It is a `QueuedTask`, the form in which the engine runs a task. This does not mark it as
+        started. A caller that unpickles the arguments of many tasks itself passes
+        ``is_loaded=False``.
+        """
         data, frames = payload_of(self.items[place] if is_loaded else b"")
         return QueuedTask(
             self.session_id,
@@ -144,7 +172,11 @@ class QueuedBatch(msgspec.Struct, gc=False):
         )
 
     def part(self, start: int, end: int) -> QueuedBatch:
-        """Return a new batch with the tasks from index `start` up to `end`, none started."""
+        """Return a new batch with the tasks from index `start` up to `end`, none started.
+
+        `end` is excluded. The engine's queue cuts batches this way, to leave out tasks that the
+        controller has revoked or that have started already.
+        """
         numbers, items = self.numbers[start:end], self.items[start:end]
         places = iter(range(end - start))
         return replace(self, numbers=numbers, items=items, places=places, calls=None)
@@ -183,7 +215,10 @@ class LatestStarts:
         self._indexed_count = 0  # in `_runs`
 
     def add(self, started: Started) -> None:
-        """Record tasks that were started."""
+        """Remember that these tasks have started, so that revoking them can be refused.
+
+        Only about the last `REMEMBERED_COUNT_MAX` are kept, which bounds the memory.
+        """
         self._new.append(started)
         self._new_count += len(started.numbers)
         if self._new_count > REMEMBERED_COUNT_MAX:
@@ -192,6 +227,9 @@ class LatestStarts:
 
     def run_of(self, session_id: SessionId, number: int) -> int:
         """Return the number of the last attempt at a task that has started on this engine.
+
+        The task is given by its client and its number there. The controller can revoke (take
+        back) only a later attempt than this one.
 
         Return 0 if none has started, or if that was too long ago to remember.
         """
@@ -243,7 +281,12 @@ class WorkQueue:
         self._sender_id = ""  # the controller that sent the waiting tasks
 
     def extend(self, batches: Sequence[QueuedBatch], controller_id: str = "") -> None:
-        """Append tasks, unless their sender has been replaced by a newer controller."""
+        """Queue these tasks, unless their sender has been replaced by a newer controller.
+
+        `controller_id` names the sender. A late message of a dead controller is dropped,
+        because its successor does not know that these tasks are here. Tasks that were revoked
+        before they arrived are left out, too.
+        """
         if not batches:
             return
         with self._lock:
@@ -254,7 +297,11 @@ class WorkQueue:
                 self._sender_id = controller_id
 
     def _unrevoked(self, batches: Iterable[QueuedBatch]) -> list[QueuedBatch]:
-        """Return these unstarted batches without the tasks that the controller has revoked."""
+        """Return these unstarted batches without the tasks that the controller has revoked.
+
+        The controller revokes a task to take it back, so it must not run here. A batch with
+        such a task in its middle is split into the parts around it.
+        """
         parts: list[QueuedBatch] = []
         for batch in batches:
             start = 0
@@ -266,7 +313,12 @@ class WorkQueue:
         return parts
 
     def _is_revoked(self, key: tuple[SessionId, int], run: int) -> bool:
-        """Return whether the controller has revoked attempt number `run` at this task."""
+        """Return whether the controller has revoked attempt number `run` at this task.
+
+        If so, the controller has taken the task back, and it must not run here. `key` is the
+        task's client and number. Revoking an attempt covers earlier ones, too. The record is
+        deleted once it has matched its own attempt, because each arrives only once.
+        """
         last_run = self._revoked.get(key, 0)
         if last_run == run:
             del self._revoked[key]  # earlier runs have arrived, and each arrives only once
@@ -291,6 +343,9 @@ class WorkQueue:
     def close(self, start: int, count: int) -> None:
         """Record that the controller has the results of `count` consecutively started tasks.
 
+        The queue then stops tracking them as unfinished, and does not name them to a controller
+        that takes over.
+
         `start` is how many tasks the engine had started before the first of them.
         """
         end: int | None = start + count
@@ -307,11 +362,19 @@ class WorkQueue:
 
     @property
     def open_count(self) -> int:
-        """How many started tasks have no acknowledged result, apart from the current batch."""
+        """How many started tasks have no acknowledged result, apart from the current batch.
+
+        The engine starts no more tasks while this is at its limit, so that results cannot pile
+        up if the controller is slow or absent.
+        """
         return self._noted_count - self._closed_count
 
     def _open_runs(self) -> dict[TaskId, int]:
-        """Return the attempt number of each started task whose result is not acknowledged."""
+        """Return the attempt number of each started task whose result is not acknowledged.
+
+        The oldest task comes first. A controller that takes over is told of these, so that it
+        knows which results to expect from this engine.
+        """
         closed = {each for pair in self._closed.items() for each in range(*pair)}
         runs: dict[TaskId, int] = {}
         for started in self._open:
@@ -325,12 +388,20 @@ class WorkQueue:
 
     @property
     def waiting_count(self) -> int:
-        """How many tasks are queued, counting only the first `COUNTED_MAX` batches."""
+        """How many tasks are queued, counting only the first `COUNTED_MAX` batches.
+
+        The engine estimates from this how long its queued work will take. The limit keeps the
+        count cheap if the queue is long.
+        """
         with self._lock:
             return sum(batch.left_count for batch in islice(self._waiting, COUNTED_MAX))
 
     def first(self) -> QueuedBatch | None:
-        """Return the batch whose tasks come next. The main thread may take them out."""
+        """Return the batch whose tasks this engine runs next, or None if no task waits.
+
+        The batch stays in the queue. The main thread starts its tasks by taking them out of
+        `QueuedBatch.places`, without a lock, which would take longer than some tasks.
+        """
         with self._lock:
             return self._first()
 
@@ -370,13 +441,22 @@ class WorkQueue:
         )
 
     def start_next(self) -> QueuedTask | None:
-        """Start the next task; it cannot be revoked afterwards."""
+        """Take the next waiting task out of the queue and return it; None if there is none.
+
+        The caller must run it. It counts as started, so the controller cannot revoke it (take
+        it back) afterwards.
+        """
         with self._lock:
             batch = self._first()
             return None if batch is None else batch.task(next(batch.places))
 
     def _note_started(self, session_id: SessionId, numbers: Sequence[int], run: int) -> None:
-        """Record the starts of tasks that have left the queue."""
+        """Record the starts of tasks that have left the queue.
+
+        `numbers` are their numbers in the client's session, and `run` is the number of the
+        attempt. The record tells later that it is too late to revoke them, and that the
+        controller still lacks their results.
+        """
         if numbers:
             end = self._noted_count + len(numbers)
             started = Started(self._noted_count, end, session_id, numbers, run)
@@ -385,7 +465,12 @@ class WorkQueue:
             self._open.append(started)
 
     def _part_first(self) -> None:
-        """Separate the started tasks of the first batch from those that wait."""
+        """Separate the started tasks of the first batch from those that wait.
+
+        The main thread starts tasks of that batch without a lock or a record. This records
+        those starts and queues the rest as a new batch, so that the queue is exact before tasks
+        are revoked or reported to a new controller.
+        """
         if self._waiting:
             batch = self._waiting.popleft()
             rest = list(batch.places)  # in one step, so the main thread starts none of them
@@ -424,6 +509,9 @@ class WorkQueue:
         return dropped, kept
 
     def __bool__(self) -> bool:
-        """Return whether any task waits."""
+        """Return whether any task in this engine's queue has not started yet.
+
+        It takes no lock, so that the check between two tasks is cheap.
+        """
         waiting = self._waiting
         return len(waiting) > 1 or bool(waiting and waiting[0].left_count)

@@ -33,13 +33,22 @@ Output = dict[str, object]
 
 
 def connect() -> None:
-    """Make Jupyter's library `comm` use `EngineComm` for all new widgets."""
+    """Make Jupyter's library `comm` use `EngineComm` for all new widgets.
+
+    An engine has no Jupyter kernel to carry the messages of widgets. After this call, a widget
+    that a task creates, such as a progress bar, appears in the client's notebook, and gets the
+    user's input from there.
+    """
     comm.create_comm = EngineComm
     relay.handle = _handle
 
 
 class CapturedOutput:
-    """The outputs of an `Output` widget, which later `with` blocks extend or clear."""
+    """The outputs of an `Output` widget, which later `with` blocks extend or clear.
+
+    It collects what a task prints or displays inside ``with widget:`` on an engine, in the
+    format of notebooks, so that the widget can show it in the client's notebook.
+    """
 
     def __init__(self, on_news: Callable[[], object]) -> None:
         self.shown = CellOutput(on_news)
@@ -47,7 +56,12 @@ class CapturedOutput:
         self._is_to_clear = False
 
     def take(self) -> list[Output] | None:
-        """Return all outputs of the widget, or None if nothing is new since the last call."""
+        """Return all outputs of the widget, or None if nothing is new since the last call.
+
+        The list replaces what the `Output` widget shows in the client's notebook, so it
+        includes earlier outputs, unless they were cleared. Only the last `OUTPUTS_COUNT_MAX`
+        are kept.
+        """
         messages = self.shown.take()
         for kind, content in messages:
             if kind == "clear_output":
@@ -143,7 +157,11 @@ class EngineComm(BaseComm):
 
 
 def _forget_oldest() -> None:
-    """Release widgets beyond `COMMS_COUNT_MAX`, whose views stay as they are."""
+    """Release the oldest widgets on this engine, if it has more than `COMMS_COUNT_MAX`.
+
+    Widgets live until they are closed, so a long-lived engine would leak memory. Notebooks go
+    on showing the released ones in their last state.
+    """
     comms = comm.get_comm_manager().comms
     while len(comms) > COMMS_COUNT_MAX:
         oldest = comms.pop(next(iter(comms)))
@@ -154,7 +172,11 @@ def _forget_oldest() -> None:
 
 
 def _handle() -> None:
-    """Forward the user's input to widgets."""
+    """Deliver what users have done in notebooks, such as clicks, to this engine's widgets.
+
+    This runs the widgets' event handlers, in the main thread between two tasks. A message is
+    ignored if its widget is gone or belongs to another client.
+    """
     comms = comm.get_comm_manager().comms
     for session_id, message in relay.used():
         target = comms.get(message.comm_id)

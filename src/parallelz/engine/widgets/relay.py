@@ -57,7 +57,11 @@ class CommOutbox:
     def add(
         self, kind: Kind, comm_id: str, content: dict[str, Any], buffers: Sequence[Any] = ()
     ) -> None:
-        """Add a message, or combine it with one that is waiting.
+        """Queue a widget's message for the client, or merge it with one that is waiting.
+
+        Changes of attributes are merged, so that only the latest values are sent. Other
+        messages are dropped if too many bytes of them wait. `kind` says whether the widget
+        opens, sends or closes, `comm_id` identifies it, and `buffers` has binary data.
 
         Parameters
         ----------
@@ -101,7 +105,11 @@ class CommOutbox:
         self._waiting.append(_Waiting(kind, comm_id, content, buffers=copies))
 
     def take(self) -> list[CommMessage]:
-        """Return all messages and forget them."""
+        """Return the waiting widget messages in order, and empty the outbox.
+
+        The caller sends them to the client's notebook as one update. Later changes of a widget
+        start a new message.
+        """
         waiting, self._waiting = self._waiting, []
         self._latest.clear()
         self._custom_bytes = 0
@@ -130,7 +138,11 @@ def _packed(value: object) -> msgspec.Raw:
 
 
 def _plain(value: Any) -> object:  # noqa: ANN401 - any object that is no JSON
-    """Return the number in a numpy scalar, or the string of any other object."""
+    """Return a substitute for a value in a widget's message that msgpack cannot encode.
+
+    That is the Python number in a numpy scalar, or the ``repr`` of any other object. So one odd
+    value does not make the whole update fail.
+    """
     return value.item() if hasattr(value, "item") else repr_of(value)
 
 
@@ -171,17 +183,30 @@ class CommRelay:
         self._used: deque[tuple[SessionId, CommMessage]] = deque(maxlen=USED_COUNT_MAX)
 
     def disown(self) -> None:
-        """Send nothing from now on, in a process that a task has forked."""
+        """Send nothing from now on, in a process that a task has forked.
+
+        The child inherits this object, but only the engine itself has the connection that
+        carries widget updates to clients. So the child's changes of widgets are dropped.
+        """
         self._is_disowned = True
 
     def can_reach(self, session_id: SessionId) -> bool:
-        """Return whether a client may be able to show widgets."""
+        """Return whether a client may be able to show widgets.
+
+        If not, widget updates for it are dropped instead of piling up. That is so if the client
+        has said that it shows no widgets, if `session_id` is empty, and in a process that a
+        task has forked.
+        """
         return bool(session_id) and not (
             self._is_disowned or session_id in self._without_widgets
         )
 
     def change(self, session_id: SessionId, add: Callable[[CommOutbox], object]) -> None:
-        """Call `add` with a client's outbox of widget messages, if it can show widgets."""
+        """Queue a change of a widget for a client, unless that client cannot show widgets.
+
+        `add` gets the client's outbox, under a lock, and puts the message there. The thread
+        that sends updates is then notified.
+        """
         if self.can_reach(session_id):
             with self._lock:
                 add(self._clients.setdefault(session_id, _Client()).outbox)
@@ -247,7 +272,13 @@ class CommRelay:
             return [each.sent for each in self._clients.values() if each.sent is not None]
 
     def receive(self, message: WidgetsUsed) -> bool:
-        """Take a client's widget events; return whether the main thread must call `handle`."""
+        """Take a client's widget events; return whether the main thread must call `handle`.
+
+        Events, such as clicks, are queued for `handle`, which delivers them to the widgets
+        between two tasks. The result is True only if none was waiting before. The message may
+        also acknowledge an update, so that the next one can be sent, or say that the client
+        shows no widgets.
+        """
         with self._lock:
             if not message.is_shown:
                 self._clients.pop(message.session_id, None)

@@ -166,7 +166,12 @@ class ControllerInJob(LaunchedController, BatchJobs):
 
 
 class BatchController(ControllerInJob):
-    """A controller that one batch system runs; a subclass names the system."""
+    """The base of launchers that submit a cluster's controller as a job of a batch system.
+
+    A subclass names the system, such as Slurm. This helps where the engines' jobs cannot reach
+    a controller on the login node. The class writes the job's script, and touches a file to
+    show the job that the submitting process is alive.
+    """
 
     system: BatchSystem
     Options: ClassVar[type[BatchControllerOptions]] = BatchControllerOptions
@@ -199,7 +204,12 @@ class BatchController(ControllerInJob):
 
 
 def can_be_reached(info: ConnectionInfo) -> bool:
-    """Return whether a controller answers at one of its addresses."""
+    """Return whether a controller answers at one of its addresses.
+
+    The launcher polls this to learn when a controller in a job is ready. On the controller's
+    own host, it is enough that its Unix socket exists. Otherwise the TCP addresses in `info`
+    are tried, except loopback ones.
+    """
     if info.ipc_url and info.host_id == host_id():
         return Path(info.ipc_url.removeprefix("ipc://")).exists()
     # A loopback address would not lead to the other host.
@@ -207,7 +217,12 @@ def can_be_reached(info: ConnectionInfo) -> bool:
 
 
 def answers(url: str) -> bool:
-    """Return whether a controller answers at this address, also through a forwarded port."""
+    """Return whether a controller answers at this address, also through a forwarded port.
+
+    It opens a TCP connection to `url`, and waits for the first byte of ZeroMQ's greeting.
+    Connecting alone would prove nothing, because a forwarded port accepts connections even if
+    no controller is behind it.
+    """
     try:
         with socket.create_connection(Listening.of(url), PROBE_TIMEOUT_S) as probe:
             return probe.recv(1) != b""  # libzmq speaks first

@@ -63,7 +63,12 @@ class OwnerFile:
         self._heard_s = now_s
 
     def is_silent(self, now_s: float) -> bool:
-        """Check the file; return whether the owner has been silent for too long."""
+        """Return whether the heartbeat file has not been touched for too long, as of `now_s`.
+
+        The owner, which is the process that submitted the controller's job, touches it
+        regularly. If that stops, the owner counts as dead, and the job stops the controller.
+        Call this regularly, because a touch only counts from when a call sees it.
+        """
         with contextlib.suppress(OSError):  # this is not a sign of life
             if (touched_ns := self._path.stat().st_mtime_ns) != self._touched_ns:
                 self._touched_ns, self._heard_s = touched_ns, now_s
@@ -93,6 +98,9 @@ class JobController(LocalController):
 
 def facts_of(place: LaunchContext) -> ClusterFacts:
     """Return the content of the cluster file of the cluster that this job belongs to.
+
+    That file records the cluster's controller and engines. A job may wait long in the queue, so
+    it checks this way that its cluster still exists before it starts a controller.
 
     Raises
     ------
@@ -197,7 +205,11 @@ def _stop(number: int, frame: object) -> None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the job; return the exit status."""
+    """Run a cluster's controller inside a batch job, until it ends; return the exit status.
+
+    This is the program that the job's script starts, and `argv` has its options. The signals
+    with which a batch system ends a job stop the controller gracefully.
+    """
     parser = controller_parser("parallelz.launch.batch.controller_job")
     parser.add_argument("--log", type=Path, required=True, help="log file of the controller")
     parser.add_argument(

@@ -91,7 +91,11 @@ class BatchJobs(Launcher):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
-        """Return these options as `Options`; raise ClusterError if they are invalid."""
+        """Validate the user's options for this launcher; return them as its class `Options`.
+
+        Raise ClusterError if one is invalid, such as ``nodes=0``. So a mistake is reported
+        before any job is submitted.
+        """
         options = super().check(launcher_options)
         for name in ("nodes", "engines_per_pod", "cores", "controller_wait_s"):
             if getattr(options, name, 1) < 1:
@@ -221,13 +225,21 @@ class BatchJobs(Launcher):
         return bool(self._jobs)
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to control the jobs."""
+        """Return what another process needs to control the jobs.
+
+        This is the record for the cluster file, with the ids of the batch jobs. From it, a
+        process that did not submit them can follow or cancel them.
+        """
         jobs = " ".join(self._jobs)
         return msgspec.structs.replace(super().to_facts(), details={"jobs": jobs})
 
     @property
     def open_jobs(self) -> list[str]:
-        """The jobs that are not known to have ended."""
+        """The ids of this launcher's batch jobs that are not known to have ended.
+
+        They are queued, held or running as of the last poll. These are the jobs to cancel or
+        signal, and the launcher has ended when none is left.
+        """
         return [job_id for job_id, job in self._jobs.items() if job.state != "ended"]
 
     def take(self, job_id: str, job: Job) -> None:
@@ -245,7 +257,11 @@ class BatchJobs(Launcher):
             self._note_end()
 
     def poll(self) -> int | None:
-        """Return the first nonzero exit code, or 0; None while a job is left."""
+        """Return one exit code for all batch jobs, or None while any has not ended.
+
+        It is the first nonzero code, or else 0. So callers can check a set of jobs as they
+        would a process with `Popen.poll`. This does not query the batch system.
+        """
         codes = [job.exit_code for job in self._jobs.values() if job.exit_code]
         return next(iter(codes), 0) if self._ended.done() else None
 
@@ -353,18 +369,30 @@ class BatchJobs(Launcher):
 
     @property
     def is_queued(self) -> bool:
-        """Whether a job waits for its turn."""
+        """Whether any of the jobs waits for its turn in the queue of the batch system.
+
+        That time does not count towards the timeout for engines to start. A job that is stuck,
+        and cannot start by itself, does not count as queued.
+        """
         jobs = self._jobs.copy().values()
         return any(job.state == "waiting" and not job.is_stuck for job in jobs)
 
     @property
     def is_pending(self) -> bool:
-        """Whether this launcher has unfinished jobs, and all of them are queued or held."""
+        """Whether this launcher has unfinished jobs, and all of them are queued or held.
+
+        Nothing runs then, because the batch system has not started it. So missing engines are
+        no failure yet, and after a while the user is told that the jobs wait.
+        """
         states = {job.state for job in self._jobs.copy().values()} - {"ended"}
         return bool(states) and states <= {"waiting", "held"}
 
     def why_waiting(self) -> str:
-        """Return the system's reason why jobs have not started; "": none waits."""
+        """Return the batch system's reasons why jobs have not started, one line for each job.
+
+        The text tells a user who waits for engines or a controller what holds them up. It also
+        says if the system does not answer. It is empty if there is nothing to tell.
+        """
         lines = [
             self._why_not_running(job_id, job)
             for job_id, job in self._jobs.copy().items()
@@ -428,9 +456,10 @@ class _Slot(msgspec.Struct):
 
 
 class JobEngines(EngineSet, BatchJobs):
-    """A set of engines in jobs; a subclass defines the jobs.
+    """The base of launchers that run a set of engines in batch jobs or Kubernetes pods.
 
-    The process that has submitted the jobs can replace those that end (`resubmit`).
+    A subclass defines the jobs. The process that has submitted them can replace those that end
+    (`resubmit`), as at their time limit, so that waiting tasks still get engines.
     """
 
     runs_in_jobs = True
@@ -450,7 +479,11 @@ class JobEngines(EngineSet, BatchJobs):
     # -- replacing jobs --------------------------------------------------------------------
 
     def start(self) -> None:
-        """Submit the jobs; see `BatchJobs.start`."""
+        """Submit the jobs that run the engines, without waiting until one starts.
+
+        Each job also gets a record of its attempts, so that it can be replaced when it ends.
+        Raise ClusterError if a job is refused; see `BatchJobs.start`.
+        """
         with self._changing:
             super().start()
             self._slots = self._slots or [_Slot() for _ in self._jobs]
@@ -478,7 +511,11 @@ class JobEngines(EngineSet, BatchJobs):
         super().terminate()
 
     def take(self, job_id: str, job: Job) -> None:
-        """Store the state of a job. If it has ended, decide whether it may be replaced."""
+        """Store the state `job` that a poll of the batch system has found for a job of engines.
+
+        If the job has ended, note whether `resubmit` may replace it. It may not if, for
+        example, somebody has cancelled it or its engines were shut down on purpose.
+        """
         with self._changing:
             if job.state == "ended" and self._slots:
                 slot = self._slots[list(self._jobs).index(job_id)]
@@ -521,13 +558,22 @@ class JobEngines(EngineSet, BatchJobs):
 
     @property
     def may_resubmit(self) -> bool:
-        """Whether a job has ended that `resubmit` would try to replace."""
+        """Whether a job has ended that `resubmit` would try to replace.
+
+        If so, this set of engines is not over: a new job can take the place of one that has,
+        for example, reached its time limit. Jobs that were cancelled or have used up their
+        attempts do not count.
+        """
         is_any_lost = any(slot.is_lost and not slot.why_final for slot in self._slots)
         return is_any_lost and not self._is_unwanted
 
     @property
     def has_failed_early(self) -> bool:
-        """Whether a job has exited with an error within `EARLY_S` of its submission."""
+        """Whether a job has exited with an error within `EARLY_S` of its submission.
+
+        Such a job has done nothing useful, and its setup is probably broken. It counts as a
+        failed attempt, so that the autoscaler does not submit such jobs forever.
+        """
         return any(slot.has_failed for slot in self._slots)
 
     def is_system_up(self) -> bool:
@@ -543,15 +589,18 @@ class JobEngines(EngineSet, BatchJobs):
         return True
 
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Replace the jobs that have ended; return False if one was refused.
+        """Submit new jobs in place of those that have ended; return False if one was refused.
+
+        So waiting tasks get engines again, as after a time limit or a preemption. A job is
+        given up after `resubmit_limit` replacements in a row have failed or finished no task.
 
         Parameters
         ----------
         finished_count
-            How many tasks the cluster has finished so far.
+            How many tasks the cluster has finished so far. It shows whether there was progress.
         is_last_chance
-            Whether the cluster has no other engines or jobs. Only then does a refusal count,
-            because it costs nothing, and limits on the number of jobs pass.
+            Whether the cluster has no other engines or jobs. Only then does a refusal count as
+            an attempt, because it costs nothing, and limits on the number of jobs pass.
         """
         is_accepted = True
         for index, slot in enumerate(self._slots):
@@ -585,7 +634,11 @@ class JobEngines(EngineSet, BatchJobs):
         return True
 
     def _submit_successor(self, index: int) -> None:
-        """Submit the script of a job again, and put the new job in its place."""
+        """Submit the script of a job again, and put the new job in its place.
+
+        This replaces the engines of the ended job at position `index` in the set. Its log is
+        kept under another name, and is put back if the batch system refuses the new job.
+        """
         log = self._job_log(index + 1)
         keep_previous(log)
         (log.with_suffix("") / settings.OUT_OF_TIME_FILE).unlink(missing_ok=True)
@@ -633,7 +686,11 @@ class JobEngines(EngineSet, BatchJobs):
 
 
 class BatchEngines(JobEngines):
-    """A set of engines that one batch system runs; a subclass names the system."""
+    """The base of launchers that run engines as jobs of a batch system, such as Slurm.
+
+    A subclass names the system. This class divides the engines among `nodes` jobs, and writes
+    the script of each.
+    """
 
     system: BatchSystem
     Options: ClassVar[type[BatchOptions]] = BatchOptions
@@ -652,7 +709,11 @@ class BatchEngines(JobEngines):
         ]
 
     def why_silent(self) -> str:
-        """Return why the engines of a running job may not join, with its last output."""
+        """Return a hint for the user on why a job runs, but its engines have not connected.
+
+        It names the likely causes, a slow start or a firewall, and quotes the job's last
+        output. It goes into the error after a wait for engines. Return "" if no job is running.
+        """
         running = [
             job_id for job_id, job in self._jobs.copy().items() if job.state == "running"
         ]

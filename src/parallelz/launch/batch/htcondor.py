@@ -31,7 +31,11 @@ _REMOVED = 3
 
 
 class _Facts(msgspec.Struct, rename="pascal"):
-    """HTCondor's attributes of a job, under its own names."""
+    """One job's status and exit code, as ``condor_q`` and ``condor_history`` print them.
+
+    Their JSON is decoded into this, and the fields also decide which attributes are asked for.
+    They have HTCondor's own names, so `cluster_id` is the job's id.
+    """
 
     cluster_id: int
     job_status: int
@@ -46,7 +50,11 @@ _SHOW = ("-json", "-attributes", ",".join(_Facts.__struct_encode_fields__))
 
 
 class HTCondor(BatchSystem):
-    """HTCondor. A job is described by a file with its own syntax, which names the program."""
+    """The commands and formats with which launchers submit and follow jobs of HTCondor.
+
+    Unlike other batch systems, it takes no shell script: a job is described by a file with its
+    own syntax, which names the program.
+    """
 
     name = "htcondor"
     submit = ("condor_submit", "-terse")
@@ -91,7 +99,11 @@ class HTCondor(BatchSystem):
         )
 
     def script(self, directives: Sequence[str], body: str) -> str:
-        """Return a complete description, with the commands as arguments of a shell."""
+        """Return the file for ``condor_submit`` of a job that runs the shell code `body`.
+
+        `directives` are the lines that request resources. HTCondor takes no shell script, so
+        `body` is escaped into one line, and becomes an argument of ``/bin/sh``.
+        """
         # A value is a single line, and HTCondor expands $(name) in it. So printf creates line
         # breaks, quotes and dollars. All arguments are in double quotes, each one is in single
         # quotes, and quotes inside are doubled.
@@ -101,7 +113,11 @@ class HTCondor(BatchSystem):
         return "\n".join([*directives, *lines, ""])
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
-        """Return the command that lists the states of jobs."""
+        """Return the ``condor_q`` command that prints the states of these jobs as JSON.
+
+        Launchers run it regularly to learn when jobs start or end, and `states` parses its
+        output. `user` is not needed, because the command takes job ids.
+        """
         return ["condor_q", *job_ids, *_SHOW]
 
     def states(self, output: str) -> dict[str, Job]:
@@ -118,7 +134,11 @@ class HTCondor(BatchSystem):
         return None
 
     def why(self, output: str) -> str:
-        """Return the requirements that no machine meets, and the states of the machines."""
+        """Return a short text that tells the user why a job still waits in HTCondor's queue.
+
+        `output` is that of ``condor_q -better-analyze``. The text has the requirements that no
+        machine meets, and the states of the machines.
+        """
         wanted = attributes(output)
         conditions = [
             re.sub(r"\bRequest\w+", lambda name: _amount(wanted, name[0]), condition)
@@ -157,12 +177,20 @@ def _amount(wanted: Mapping[str, str], name: str) -> str:
 
 
 class HTCondorEngines(BatchEngines):
-    """Engines as jobs of HTCondor."""
+    """The launcher that runs a cluster's engines as jobs of the batch system HTCondor.
+
+    Users choose it by the name ``htcondor``. It submits, follows and cancels the jobs with
+    ``condor_submit``, ``condor_q`` and ``condor_rm``.
+    """
 
     system = HTCondor()
 
 
 class HTCondorController(BatchController):
-    """A controller as a job of HTCondor."""
+    """The launcher that runs a cluster's controller as a job of the batch system HTCondor.
+
+    Choose it with ``controller="htcondor"``, for example if a firewall keeps the engines' jobs
+    from reaching the login node.
+    """
 
     system = HTCondorEngines.system

@@ -44,7 +44,11 @@ ResubmitLimit = Annotated[
 
 
 class JobNeeds(msgspec.Struct, frozen=True):
-    """What a job may ask for wherever it runs."""
+    """The options that batch jobs and Kubernetes pods have in common.
+
+    They set the time limit, memory, cores and environment of a job that runs engines or a
+    controller, and commands to run first. Each launcher adds its own options to these.
+    """
 
     walltime: Annotated[
         str | int,
@@ -75,7 +79,11 @@ class JobNeeds(msgspec.Struct, frozen=True):
 
 
 class JobOptions(JobNeeds, frozen=True):
-    """What a job of a batch system asks for, whether it runs engines or a controller."""
+    """The options for a job of a batch system, whether it runs engines or a controller.
+
+    Besides time, memory and cores, you can choose the queue, the account, the Python
+    interpreter and the directory, add directives, or give a job script of your own.
+    """
 
     setup: Annotated[str, Option(SETUP_HELP)] = ""
     queue: Annotated[str, Option("queue or partition", default_means=OF_SYSTEM)] = ""
@@ -101,7 +109,11 @@ class JobOptions(JobNeeds, frozen=True):
 
 
 class BatchOptions(JobOptions, frozen=True):
-    """What each job of engines asks for."""
+    """The options for running engines as jobs of a batch system, such as Slurm.
+
+    Besides the resources of each job, they set how many jobs share the engines, when engines
+    stop accepting tasks before the time limit, and how often a job that ends is replaced.
+    """
 
     nodes: Annotated[int, Option("how many jobs to spread the engines over")] = 1
     drain_s: DrainPeriod = 60
@@ -113,7 +125,11 @@ class BatchOptions(JobOptions, frozen=True):
 
 
 class BatchControllerOptions(JobOptions, frozen=True):
-    """What the job of a controller asks for."""
+    """The options for running the controller as a job of a batch system, such as Slurm.
+
+    They set its time limit, memory, queue and so on, apart from those of the engines' jobs. The
+    cluster ends when this job does.
+    """
 
 
 def spread(n: int, nodes: int) -> list[int]:
@@ -172,12 +188,15 @@ def job_script(
 
 
 def request_of(options: JobOptions, name: str, log: Path, count: int) -> Request:
-    """Return the resources of a job with `count` engines or controllers.
+    """Return what to request from the batch system for a job, given the user's options.
+
+    Cores and memory are multiplied by `count`, the number of engines in the job, or 1 for a
+    controller. `name` is the job's name, and `log` is the file for its output.
 
     Raises
     ------
     ClusterError
-        If an option is invalid, or would be more than a name in the script.
+        If an option is invalid, or has characters that could inject lines into the job script.
     """
     words: dict[str, Any] = {
         option: getattr(options, option, "")
@@ -223,14 +242,18 @@ def script_of(
     variables: Path | None,
     **fields: int,
 ) -> str:
-    """Return the script of a job that runs a command, whose first word is Python.
+    """Return the script to submit for a batch job that runs `command`, a Python command line.
+
+    The script requests the resources in `request`, runs the user's setup, and starts the
+    engines or the controller. If the user has given a template, that is filled in instead.
+    `place` identifies the cluster.
 
     Parameters
     ----------
     fields
-        That templates may use, besides those of all jobs.
+        Values that templates may use, besides those of all jobs, such as the engine count `n`.
     variables
-        The file with the private variables; None: there are none.
+        The file with the private environment variables; None: there are none.
     """
     body = start_script(
         command[1:],
