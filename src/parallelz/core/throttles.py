@@ -39,7 +39,12 @@ OTHERS_REMEDY = "Submit it when they have finished, or make it smaller"
 
 @dataclass(slots=True)
 class Throttle:
-    """How many tasks of one function each host may run, after kills for lack of memory."""
+    """How many tasks of one function each host may run, after kills for lack of memory.
+
+    The limits keep the kernel from killing further tasks of that function. The record also has
+    the most memory that one task is known to need, and the clients that have yet to get a
+    warning that recommends a value for `memory`.
+    """
 
     host: Host  # of the latest kill
     limits: dict[HostKey, int] = field(default_factory=dict)
@@ -49,7 +54,12 @@ class Throttle:
 
 
 class Throttles:
-    """Limits how many tasks of a function run at once on a host where memory has run out."""
+    """Limits how many tasks of a function run at once on a host where memory has run out.
+
+    Otherwise the kernel would kill them again and again. If it kills one of four running tasks,
+    for example, the controller runs at most three on that host, until no task of the function
+    is queued or running.
+    """
 
     def __init__(self, roster: Roster, hosts: Hosts) -> None:
         self._roster = roster
@@ -61,14 +71,26 @@ class Throttles:
 
     @property
     def due_s(self) -> float:
-        """When `settle` has a warning to give, or retries stop waiting for other functions."""
+        """The time at which the scheduler must look at the memory limits again.
+
+        At that time, either `settle` has a delayed warning for a client, or the retries of
+        tasks that were killed for lack of memory stop waiting for tasks of other functions. It
+        is infinite if neither is pending.
+        """
         warn_s = min((each.warn_s for each in self.by_function.values()), default=math.inf)
         return min(warn_s, self.others_until_s) if self.others_until_s > -math.inf else warn_s
 
     # -- learning --------------------------------------------------------------------------
 
     def note_kill(self, task: Batch, engine: Engine, task_bytes: int, now_s: float) -> str:
-        """Record the kill of a task that is still placed; return the explanation for users."""
+        """Record that a task was killed for lack of memory; return a text for its user.
+
+        Usually the host then runs fewer tasks of that function at once. It does not if the task
+        ran alone, for example, because then the task itself is too large. The text gives the
+        sizes and a remedy. `task_bytes` is the memory that the task had reached.
+
+        Call this while the task is still assigned to `engine`, so that it counts as running.
+        """
         host = self._hosts.of[engine.id]
         was_alone = self._was_alone(engine, now_s)
         others = (other for other in host.engines.values() if other is not engine)
@@ -125,7 +147,12 @@ class Throttles:
         return _warnings(function, throttle)
 
     def settle(self, now_s: float) -> list[Warn]:
-        """Lift the limits of functions that have no tasks left; return the warnings now due."""
+        """Lift the limits of functions that have no tasks left; return the warnings now due.
+
+        A limit on concurrent tasks is set when memory runs out, and must not slow down later
+        maps of that function. Each warning tells a client about the limit and recommends a
+        value for `memory`. It is due after a delay, or when the limit is lifted.
+        """
         warnings: list[Warn] = []
         roster = self._roster
         if now_s >= self.others_until_s:
@@ -143,7 +170,10 @@ class Throttles:
     # -- deciding --------------------------------------------------------------------------
 
     def limit(self, function: str, host: Host) -> int | None:
-        """Return how many tasks of a function a host may run; None: any number."""
+        """Return how many tasks of a function a host may run at once; None: any number.
+
+        There is a limit only after one of these tasks was killed there for lack of memory.
+        """
         throttle = self.by_function.get(function)
         return None if throttle is None else throttle.limits.get(host.key)
 
@@ -162,7 +192,12 @@ class Throttles:
         return sum(function in map(key_of, engine.placed) for engine in engines)
 
     def is_clear_for(self, task: Batch, host: Host, now_s: float) -> bool:
-        """Return whether a task that was killed for lack of memory may run again on a host."""
+        """Return whether a task that was killed for lack of memory may run again on a host.
+
+        The retry should have the host's memory to itself. Shortly after a kill, the host must
+        therefore be idle. Later it must only have no task of the same function and no other
+        such retry, because a task of another function may be a server that never ends.
+        """
         placed = [other for engine in host.engines.values() for other in engine.placed]
         if now_s < self.others_until_s:
             return not placed
@@ -170,7 +205,11 @@ class Throttles:
         return not any(other.runs_alone or key_of(other) == key_of(task) for other in placed)
 
     def why_waiting(self, task: Batch, hosts: list[Host]) -> str:
-        """Return why a ready task waits because memory has run out on these hosts, or ""."""
+        """Return why a ready task waits because memory has run out on these hosts, or "".
+
+        The text is for a user who asks why the task has not started. Either the task was killed
+        and waits to run alone, or a host already runs as many tasks of its function as it may.
+        """
         if task.runs_alone:
             return "it was killed for lack of memory, and waits until it can run alone"
         function = self._roster.key_of(task)

@@ -50,7 +50,12 @@ class Access:
         return self._once
 
     def exchange(self, code: str) -> str | None:
-        """Return the token for a code that was not used yet, otherwise None."""
+        """Trade a single-use code for the dashboard's token; None if it is wrong or used.
+
+        The browser is opened with such a code, from `single_use_code`, and the page then
+        fetches the token with it. So the token never appears in a command line, which other
+        users could read.
+        """
         expected, given = self._once.encode(), code.encode(errors="replace")
         if not expected or not secrets.compare_digest(expected, given):
             return None
@@ -117,12 +122,20 @@ def kept_token(path: Path) -> str:
 
 
 def is_in_jupyter() -> bool:
-    """Return whether a Jupyter server started this process, which may be its proxy."""
+    """Return whether this process runs under a Jupyter server, judging by its environment.
+
+    The browser may then reach the dashboard through Jupyter's proxy, under a host name that is
+    unknown here. So the dashboard accepts any host name, unless the user has listed some.
+    """
     return any(name in os.environ for name in _JUPYTER_VARIABLES)
 
 
 def _name_in(host: str) -> str:
-    """Return the name in ``name:port`` or ``[address]:port``."""
+    """Return the host name or IP address in an HTTP ``Host`` value, without the port.
+
+    For example, ``Node1:8790`` gives ``node1``, and ``[::1]:8790`` gives ``::1``. Requests are
+    allowed or refused by this name alone.
+    """
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return host.partition(":")[0].lower()

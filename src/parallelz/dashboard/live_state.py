@@ -92,7 +92,11 @@ def _spread(values: Iterable[float | None]) -> Spread | None:
 
 
 class LiveState:
-    """Polls a cluster for the dashboard, and keeps its present state and recent usage."""
+    """Polls a cluster for the dashboard, and keeps its present state and recent usage.
+
+    All open pages share this object, so more viewers do not mean more polls of the controller.
+    It connects as a client, and connects again when the cluster has restarted.
+    """
 
     def __init__(self, cluster: WatchedCluster) -> None:
         self._cluster = cluster
@@ -106,13 +110,21 @@ class LiveState:
         self._is_closed = threading.Event()
 
     def connection(self) -> Connection | None:
-        """Return the connection to the cluster, or None if there is no cluster now."""
+        """Return the dashboard's connection to the controller; None if no cluster is running.
+
+        If there is no connection yet, try to make one, at most every few seconds. So the
+        dashboard finds a cluster that starts later than it does.
+        """
         with self._lock:
             self._connect()
             return None if self._client is None else self._client.connection
 
     def engines(self) -> list[EngineInfo]:
-        """Return the engines that have been present since this process started to poll."""
+        """Return all engines that the dashboard has seen since it connected to the cluster.
+
+        Those that have left are included, because a performance report also describes the
+        engines that ran earlier tasks. The list is empty if no cluster is running.
+        """
         connection = self.connection()
         if connection is None:
             return []
@@ -120,7 +132,10 @@ class LiveState:
         return [*ledger.engines.values(), *ledger.past_engines.values()]
 
     def stacks(self, engine_id: int) -> str:
-        """Return the present stack of an engine as text; "" if there is no such engine."""
+        """Return the present call stack of an engine as text; "" if there is no such engine.
+
+        The dashboard shows it, so that the user can see at which line a slow task is stuck.
+        """
         connection = self.connection()
         if connection is None or engine_id not in connection.ledger.engines:
             return ""
@@ -139,7 +154,11 @@ class LiveState:
         return html_page("Where the time goes", found._repr_html_().replace(ON_CLICK, ""))
 
     def close(self) -> None:
-        """Close the connection, and end `keep_sampling`."""
+        """Disconnect from the cluster for good, when the dashboard's server stops.
+
+        The background thread that polls in `keep_sampling` ends, too. The cluster keeps
+        running.
+        """
         self._is_closed.set()
         with self._lock:
             self._disconnect("the dashboard was closed")
@@ -155,7 +174,11 @@ class LiveState:
                 self._refresh()
 
     def usage(self) -> list[Sample]:
-        """Return the throughput, CPU use and memory use of the last minutes, oldest first."""
+        """Return the throughput, CPU use and memory use of the last minutes, oldest first.
+
+        The dashboard draws its charts from these samples. They are collected even while no page
+        is open, so a new page does not start with empty charts.
+        """
         with self._lock:
             return list(self._samples)
 
@@ -184,7 +207,12 @@ class LiveState:
             return self._described()
 
     def metrics(self) -> str:
-        """Return the state in the text format of Prometheus."""
+        """Return the cluster's present load and memory use in the text format of Prometheus.
+
+        The dashboard serves this at ``/metrics``, for monitoring systems. If there is no
+        cluster, or its controller has been silent for some seconds, the text reports it as
+        down.
+        """
         with self._lock:
             sampler = self._refresh()
             if sampler is None or (now := sampler.now) is None or sampler.silent_s > DOWN_S:

@@ -47,7 +47,11 @@ def _files(cluster: WatchedCluster) -> dict[str, Path]:
 
 
 def logs_of(cluster: WatchedCluster) -> list[Log]:
-    """Return all logs: those of other processes by name, then those of engines by id."""
+    """List the cluster's log files on this host, for the user to choose from.
+
+    The logs of the controller and other processes come first, by name, and then those of
+    engines, by id. The list is empty if the cluster's files are on another host.
+    """
     found = []
     for name, path in _files(cluster).items():
         status = path.stat()
@@ -78,12 +82,16 @@ def _engine_id(path: Path, nbytes: int) -> int | None:
 
 
 def read_log(cluster: WatchedCluster, name: str, after: int | None) -> LogPart | None:
-    """Return the end of a log, or None if there is no such log.
+    """Return the end of one of the cluster's log files, or None if there is no such log.
+
+    The dashboard calls this repeatedly to follow a log, like ``tail -f``.
 
     Parameters
     ----------
+    name
+        The file's path within the log directory, as `logs_of` lists it.
     after
-        Return only what follows this position. None: as much as fits into one answer.
+        Return only what follows this byte offset. None: as much as fits into one answer.
     """
     path = _files(cluster).get(name)  # never a path that a request has made up
     if path is None:

@@ -22,7 +22,11 @@ Find = Callable[..., list[Record]]
 
 
 class MapPosition(NamedTuple):
-    """Where a task is in its map."""
+    """Says which item of a map a task has processed, so the user can find its input.
+
+    `item` is the index of the item, or of the first one if the task ran a chunk of `chunksize`
+    items. A `chunksize` of 0 means unknown; `item` then counts tasks.
+    """
 
     item: int  # the index of its item; in a map with chunks, of its first item
     chunksize: int  # 0: unknown, and `item` counts tasks

@@ -53,9 +53,11 @@ ONE_KEYS = (*(set(USUAL_KEYS) - {"outputs"}), "payload", "payload_frames", "data
 
 
 class Records:
-    """Answers the requests of the pages about recorded tasks.
+    """Looks up tasks in a cluster's history for the dashboard: searches, failures, details.
 
-    Every method raises `ParallelzError` if the history cannot be read.
+    It reads the history's SQLite file where it can, which works even after the cluster has
+    stopped, and otherwise asks the controller. Every method raises `ParallelzError` if the
+    history cannot be read.
     """
 
     def __init__(self, cluster: WatchedCluster, watch: LiveState) -> None:
@@ -250,7 +252,11 @@ class Records:
 
 
 def _chosen(runs: Sequence[RecordedRun], number: int) -> RecordedRun:
-    """Return the life of the cluster that has this number; 0 means the latest."""
+    """Return the run that a page has asked for by its number; 0 means the latest.
+
+    A run is one life of the cluster, from start to stop. `runs` has those in the history, the
+    latest first. Raise `StoreError` if there is no such run.
+    """
     for run in runs:
         if number in (0, run.number):
             return run

@@ -87,11 +87,20 @@ class DashboardServer:
 
     @property
     def url(self) -> str:
-        """The address with the token. Browsers do not send the part after ``#``."""
+        """The address that the user opens in a browser, including the secret access token.
+
+        The token follows a ``#``. Browsers do not send that part, so it stays out of the logs
+        of proxies.
+        """
         return f"{self._address}#token={self._access.token}"
 
     def run(self) -> None:
-        """Serve until `stop` or a signal, which is raised again at the end."""
+        """Serve the dashboard's pages, and block until `stop` is called or a signal arrives.
+
+        Such a signal is raised again after the server has shut down. The process lowers its
+        priority, so that it takes little time from engines, and polls the cluster in a
+        background thread.
+        """
         lower_priority(NICENESS)
         # The pages show what is wrong; here it would only clutter the terminal.
         warnings.simplefilter("ignore")
@@ -106,11 +115,20 @@ class DashboardServer:
             self._watch.close()
 
     def stop(self) -> None:
-        """Make `run` return soon. Any thread may call this."""
+        """Ask the dashboard's web server to shut down, and return without waiting for that.
+
+        The blocking call of `run` then returns soon. Any thread may call this, such as the one
+        that notices that the client which opened the dashboard has exited.
+        """
         self._server.should_exit = True
 
     def open_browser(self) -> None:
-        """Open the dashboard in a browser of this desktop, if there is one."""
+        """Open the dashboard in the user's web browser, without waiting for the browser.
+
+        Do nothing if there is no graphical desktop, because a text browser would take over the
+        terminal. The address has a single-use code instead of the token, because other users
+        can read command lines.
+        """
         if not has_desktop():
             return  # a browser for terminals would take over the terminal
         address = f"{self._address}#code={self._access.single_use_code()}"

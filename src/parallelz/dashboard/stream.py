@@ -42,7 +42,9 @@ _TYPES = "dffIIHHB"
 def _number_in(numbers: dict[str, int], name: str) -> int:
     """Return the number of `name` in `numbers`, giving it the next one if it is new.
 
-    If there are too many names, further ones share the number of "(others)".
+    The browser gets the function, client and status of each task as such a small number, and
+    each name only once. The number must fit into two bytes, so if there are too many names,
+    further ones share the number of "(others)".
     """
     if name not in numbers and len(numbers) >= NAMES_COUNT_MAX:
         name = OTHERS
@@ -92,7 +94,12 @@ class TaskStream:
         )
 
     def update(self) -> None:
-        """Read the tasks that have ended since the last call, unless that was a moment ago."""
+        """Load the tasks that have ended since the last call from the history into memory.
+
+        Call this before `encode` or `usual_durations`, so that they include these tasks. If the
+        last reading was a moment ago, do nothing, so that polling pages take little CPU time
+        from the engines.
+        """
         with self._lock:
             begin_s = time.monotonic()
             if begin_s < self._due_s:
@@ -107,7 +114,11 @@ class TaskStream:
             self._due_s = end_s + max(PERIOD_S, end_s - begin_s, pause_s)
 
     def usual_durations(self, functions: Sequence[str]) -> dict[str, float]:
-        """Return the median duration in seconds of the latest calls of these functions."""
+        """Return the median seconds of the latest successful calls of each named function.
+
+        The overview page compares running tasks with these, to point out those that take
+        unusually long. Functions without such a call are left out.
+        """
         with self._lock:
             return {
                 name: statistics.median(self._durations[name])

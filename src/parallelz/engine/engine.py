@@ -83,7 +83,10 @@ BUSY_TRIM_DELAY_S = 1.0  # the next tasks would only ask for the same memory aga
 
 
 class Engine:
-    """One engine process, from its first message to its end.
+    """A worker process that runs the controller's tasks and sends their results back.
+
+    The main thread runs the tasks in order. A second thread obeys orders, such as to interrupt
+    a task, even while one is running.
 
     Parameters
     ----------
@@ -97,9 +100,9 @@ class Engine:
     options
         The engine reports its labels and resources to the controller.
     started
-        Where it notes the tasks that it starts, and their results.
+        Where it notes the tasks that it starts, and their results, in case it crashes.
     files
-        The large values of its depot. None: it has no depot.
+        The large values of its depot, which serves them to other hosts. None: it has no depot.
 
     Attributes
     ----------
@@ -197,9 +200,11 @@ class Engine:
         )
 
     def run(self) -> int:
-        """Run tasks until the engine is told to stop; return the exit status.
+        """Run tasks until the engine is told to stop; return the process's exit status.
 
-        Call this in the main thread.
+        This is the whole working life of an engine: it installs the signal handlers, captures
+        output, starts the I/O thread, and closes the connections at the end. Call this in the
+        main thread, because only that can handle signals.
         """
         for number, (handler, _) in self._handlers.items():
             signal.signal(number, handler)
@@ -238,7 +243,12 @@ class Engine:
         return self._shared.exit_code
 
     def disown(self) -> None:
-        """Release the engine's connections and handlers in a process that a task has forked."""
+        """Make a process that a task has forked stop acting as the engine.
+
+        The child is a copy of the engine, and must not send on the engine's connections or run
+        its cleanup. So it drops the engine's capture of output, debugger, signal handlers and
+        exit handlers. It also gets other random numbers, unless the user has seeded them.
+        """
         lenders.clear()
         self.at_end.clear()
         draw_other_numbers(unless_seeded=True)
@@ -406,7 +416,11 @@ class Engine:
                 self._io.arm()
 
     def call_in_main_thread(self, call: MainThreadCall[Any]) -> None:
-        """Call a function in the main thread between two tasks; called from any thread."""
+        """Queue a function to run in the main thread between two tasks, and return at once.
+
+        The cells of an attached notebook run this way, so that they never use the namespace at
+        the same time as a task. The result arrives in `call.future`. Any thread may call this.
+        """
         self._shared.call_between(partial(self._runner.run_call, call))
 
     def interrupt_call(self, call: MainThreadCall[Any]) -> None:
@@ -419,7 +433,10 @@ class Engine:
 
     @property
     def engine_id(self) -> int:
-        """The id that the controller has given this engine; -1 before it has answered."""
+        """The id that the controller has given this engine; -1 before it has answered.
+
+        It is the number by which users select the engine, as in ``rc[3]``.
+        """
         welcome = self._bulk.welcome
         return -1 if welcome is None else welcome.engine_id
 
@@ -434,19 +451,28 @@ class Engine:
 
     @property
     def running_id(self) -> str:
-        """The id of the task that is running, or "" between tasks."""
+        """The id of the task that is running, or "" between tasks.
+
+        Code inside a task uses it to keep state for each task, such as the actor calls that
+        must finish before the task does.
+        """
         running = self._runner.running
         return "" if running is None else running.task_id
 
     def after_each_task(self, function: Callable[[], object]) -> None:
-        """Register a function to call after each task; a second registration has no effect."""
+        """Register a function to call after each task; a second registration has no effect.
+
+        Code inside a task uses this to finish its work when the task ends, for example to wait
+        for the task's actor calls. An error of the function fails the task.
+        """
         if function not in self._runner.after_task:
             self._runner.after_task.append(function)
 
     def run_meanwhile(self, timeout_s: float) -> bool:
         """Run one other task while the current one waits; return whether there was one.
 
-        Wait up to `timeout_s` for a task to arrive.
+        This prevents a deadlock when all engines run tasks that wait for the results of other
+        tasks. Wait up to `timeout_s` for a task to arrive.
         """
         give_up_s = time.monotonic() + timeout_s
         # Acknowledgements wake it, too. A task that came after it had left would be recalled.
@@ -495,7 +521,12 @@ class Engine:
         self._settle()
 
     def _settle(self) -> None:
-        """Forget the results whose receipt the controller has acknowledged on the bulk link."""
+        """Free the sent results whose receipt the controller has acknowledged.
+
+        Until then, the engine keeps each result in memory and in its crash log, so that it can
+        be delivered again. This handles the acknowledgements on ``bulk``, the main thread's
+        connection.
+        """
         if self._results.settle(self._bulk):
             self._started.settle(self._queue.settled_count)
 

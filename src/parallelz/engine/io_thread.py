@@ -108,7 +108,11 @@ class IoThread:
         self._must_crash = False  # so that mpiexec ends all ranks, and they are replaced
 
     def run(self) -> None:
-        """Serve until the engine stops."""
+        """Handle the controller's orders until the engine stops; this is the thread's body.
+
+        If the loop fails, log the error and stop the engine, because nobody could interrupt or
+        stop its tasks any more.
+        """
         try:
             self._serve_control()
         except BaseException:  # a bug; nobody could stop this engine or its tasks any more
@@ -256,7 +260,12 @@ class IoThread:
         self._control.put(TasksDropped(dropped, kept))
 
     def _rescue_results(self) -> None:
-        """Send results that the main thread holds while it runs a long task."""
+        """Send finished results that are overdue because the main thread runs a long task.
+
+        The main thread collects the results of short tasks to send them together, and cannot
+        send while it runs a task. Without this, they would wait for that task to end. If they
+        are not due yet, only set the timer.
+        """
         self._rescue_s = math.inf  # first, so that `arm` misses no change from here on
         now_s, rescue_s = time.monotonic(), self._results.rescue_s
         if now_s < rescue_s:
@@ -266,14 +275,22 @@ class IoThread:
             self._results.put_on(self._control)
 
     def say(self, message: DebuggerSaid) -> None:
-        """Send the output of a task's debugger, after the task's own output."""
+        """Send a message of a task's debugger, such as a prompt, to the user's client.
+
+        What the task has printed so far is sent first, so that the user sees it before the
+        prompt. Any thread may call this.
+        """
         live = output.take_live()
         if live is not None:
             self._shared.report(live)
         self._shared.report(message)
 
     def _leave(self, poller: PeerPoller) -> None:
-        """Say goodbye, and make sure that the process ends."""
+        """Send the last results, and tell the controller that this engine is exiting.
+
+        If the running task does not end within a moment, kill its subprocesses and exit the
+        process by force, so that a stuck task cannot keep a stopped engine alive.
+        """
         logger.info("= ends: %s", self._shared.stop_reason)
         is_out = self._shared.main_is_done.wait(TASK_GRACE_S)
         for result in self._results.unacknowledged("bulk"):

@@ -209,12 +209,19 @@ class CrashLog:
 
     @property
     def count(self) -> int:
-        """How many tasks the engine has ever started, including the one that is running."""
+        """How many tasks the engine has ever started, including the one that is running.
+
+        The controller is told this number when the engine exits, so that it can tell tasks that
+        had begun from those that were only waiting there and can run elsewhere.
+        """
         count, end = self.counters[_STARTED], self.counters[_TURN_END]
         return count if count >= end else min(self.last_completed(count + 1, end) + 1, end)
 
     def last_completed(self, first: int, last: int) -> int:
         """Return the number of the last completed task from `first` to `last`, inclusive.
+
+        Short tasks that run back to back record their completion but not their start, so this
+        is how to tell how far the engine has got among them.
 
         The numbers count the tasks that this engine has started. If none of these tasks has
         completed, return ``first - 1``.
@@ -225,7 +232,11 @@ class CrashLog:
 
     @property
     def phase(self) -> Phase:
-        """The current stage of the engine; if a crash has damaged that, it was at work."""
+        """The stage that the engine has reached, such as starting, working or leaving.
+
+        The supervisor reads it to explain the engine's exit, and to decide whether to replace
+        the engine. If a crash has damaged the value, it counts as `Phase.WORKING`.
+        """
         try:
             return Phase(self.counters[_PHASE])
         except ValueError:
@@ -297,10 +308,11 @@ class CrashLog:
         return place
 
     def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
-        """Write down the ids of the next tasks; return how many of them fit into the log.
+        """Write the ids of the next tasks into the log in advance; return how many fit.
 
-        Each id consists of `session_id` and one of `numbers`. The tasks do not count as started
-        yet.
+        A batch of short tasks can then run without a write for each id, and the supervisor can
+        still tell after a crash which one was running. Each id consists of `session_id` and one
+        of `numbers`. The tasks do not count as started until `begin_turn`.
         """
         started_count = self.counters[_STARTED]
         slot = started_count % SLOTS_COUNT
@@ -328,9 +340,12 @@ class CrashLog:
         self.counters[_TURN_END] = self.counters[_STARTED] + count
 
     def end_turn(self, number: int) -> None:
-        """End the sequence of tasks that `begin_turn` has begun, unless `add` has ended it.
+        """Record that a sequence of back-to-back tasks, begun with `begin_turn`, has ended.
 
-        `number` is how many tasks the engine has started in all by now.
+        During such a sequence, each completion implies that the next task has started. This
+        stops that, so that a crash is not blamed on a task that never began. `number` is how
+        many tasks the engine has started in all by now. Do nothing if `add` has ended the
+        sequence.
         """
         if self.counters[_TURN_END]:
             self.counters[_TURN_END] = number  # first, so that `count` is right at any moment
@@ -400,7 +415,13 @@ class CrashLog:
         return self._position
 
     def _add_entry(self, entry: bytes, more_bytes: int = 0) -> int:
-        """Write an entry into the log, with `more_bytes` free after it; return its position."""
+        """Write an entry into the log, with `more_bytes` free after it; return its position.
+
+        An entry is an encoded result, or the header of results that the caller then writes into
+        the free bytes. If the current chunks of memory have no room for both, move on to
+        others. The caller stores the position, so that the supervisor finds the result after a
+        crash.
+        """
         if self._position + len(entry) + more_bytes > self._end:
             self._advance(len(entry) + more_bytes)
         place = self._position
@@ -507,17 +528,23 @@ class CrashLog:
     def open(self) -> list[TaskId]:
         """Return the ids of started tasks whose results the controller has not acknowledged.
 
-        The oldest comes first, and there are at most `SLOTS_COUNT`.
+        The supervisor reports them when the engine has died, so that the controller knows which
+        tasks had already begun there. The oldest comes first, and there are at most
+        `SLOTS_COUNT`.
         """
         return [task_id for _, task_id, _ in self._open_slots()]
 
     def finished(self, take_shared: Callable[[SharedRef], Buffer]) -> list[Finished]:
         """Return the saved results that the controller has not acknowledged, oldest first.
 
+        The supervisor forwards them when the engine has died, so that these tasks need not run
+        again. Each is a message with its buffers. Results that the crash has damaged are left
+        out.
+
         Parameters
         ----------
         take_shared
-            Called for each buffer that is in the host's shared memory.
+            Returns the buffer for a reference into the host's shared memory.
         """
         results: list[Finished] = []
         for number, task_id, place in self._open_slots():
@@ -615,7 +642,11 @@ class CrashLog:
         return TaskFinished(task_id, "ok", *times_s, data, len(frames), run=run), frames
 
     def close(self) -> None:
-        """Release the memory."""
+        """Unmap the log's shared memory in this process, and close its file descriptor.
+
+        The supervisor calls this when it is done with an engine. Otherwise the saved results of
+        each dead engine would stay in memory. The log cannot be read afterwards.
+        """
         for view in (self.counters, self._names, self._offsets, self._places):
             view.release()
         for column in (self.completed_s, *self.cells.values()):

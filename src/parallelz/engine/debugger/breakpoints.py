@@ -67,7 +67,14 @@ class Debugging:
     # -- called by the I/O thread and by signal handlers ------------------------------------
 
     def take(self, order: TellDebugger) -> bool:
-        """Forward the user's input; return whether to interrupt the main thread."""
+        """Pass input from the user at a client to the debugger of the running task.
+
+        `order` is a typed line, for example, or a request to attach. If its task has ended
+        meanwhile, tell the client that the debugger is closed.
+
+        Return True if the user wants to interrupt a debugger command. The caller, the I/O
+        thread, must then send SIGINT to the main thread.
+        """
         talk = self._remote_io
         if order.what == "seen" and order.text.isdecimal():
             session_id = session_of(order.task_id)
@@ -84,14 +91,24 @@ class Debugging:
         return False
 
     def note_interrupt(self) -> None:
-        """Close the debugger, because the task is interrupted."""
+        """Tell the running task's debugger, if there is one, that an interrupt has arrived.
+
+        The debugger then closes, so that an interrupted task does not go on waiting at the
+        prompt. It stays open if the user has only interrupted one debugger command. A signal
+        handler may call this.
+        """
         if self._remote_io is not None:
             self._remote_io.note_interrupt()
 
     # -- in the running task ---------------------------------------------------------------
 
     def stop_at(self, frame: FrameType) -> None:
-        """Stop the running task in the debugger, in a frame that has called us."""
+        """Pause the running task at a breakpoint, so that the user at a client can debug it.
+
+        `frame` is the one that has called `breakpoint` or `set_trace`. The breakpoint is
+        skipped if nobody has responded to an earlier one of that client. Outside a task, or in
+        a process that a task has forked, an ordinary `pdb` opens instead.
+        """
         task_id = output.task_id
         if self._say is None or task_id is None:
             import pdb  # forked processes and attached notebooks have their own stdin
@@ -102,14 +119,17 @@ class Debugging:
             self._debugger(task_id)[0].set_trace(frame)
 
     def post_mortem(self, failed_id: str, theme: str) -> str:
-        """Open the debugger on a failed task; the running task exists only for that.
+        """Let the user at a client inspect the frames of a task that has failed earlier.
+
+        The client submits a special task that calls this, and talks to the debugger through
+        that task until the user quits.
 
         Parameters
         ----------
         failed_id
-            The failed task. "": the one that failed last.
+            The failed task. "": the latest one whose frames are kept.
         theme
-            See `RemoteIO`.
+            The name of the colour theme of the user's IPython.
 
         Returns
         -------
@@ -125,7 +145,12 @@ class Debugging:
         return ""
 
     def stop_at_error(self, error: BaseException) -> None:
-        """Open the debugger on the error that is about to end the running task."""
+        """Open the debugger on the error that is about to end the running task.
+
+        This implements ``%pdb on`` for engines: the user at the client can inspect the frames
+        before the task fails. Do nothing if nobody has responded to an earlier stop of that
+        client's tasks.
+        """
         task_id = output.task_id
         if task_id is not None and self._is_attended(task_id):
             self._show(error, *self._debugger(task_id))
@@ -138,7 +163,11 @@ class Debugging:
         debugger.interaction(None, error)
 
     def _debugger(self, task_id: TaskId) -> tuple[Any, RemoteIO]:
-        """Return this thread's debugger for the running task, and its stream to the user."""
+        """Return this thread's debugger for the running task, and its stream to the user.
+
+        Both are created at the first stop and reused until the task ends. Each thread of the
+        task has its own debugger, but all share one stream to the client.
+        """
         from parallelz.engine.debugger.task_pdb import TaskDebugger  # IPython is slow to import
 
         assert self._say is not None
@@ -171,7 +200,12 @@ class Debugging:
         return bool(self._wait_s) and number_of(task_id) >= passed_count
 
     def _wait_for_user(self, talk: RemoteIO, where: str) -> bool:
-        """Wait until someone opens the debugger; return False if the task must continue."""
+        """Wait for a user to attach to a stopped task; return False if nobody does in time.
+
+        The task then continues, and the client's tasks that are already submitted skip their
+        breakpoints. Otherwise each of a thousand tasks would wait. `talk` is the stream to the
+        client, and `where` names the function and line of the stop.
+        """
         if not self._is_attended(talk.task_id):  # another thread has waited already
             return False
         began_s = time.monotonic()

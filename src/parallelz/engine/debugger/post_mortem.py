@@ -79,11 +79,19 @@ class KeptErrors:
 
     @property
     def allowed_bytes(self) -> int:
-        """The memory that the kept exceptions hold, capped at the limit `nbytes_max`."""
+        """The memory that the kept exceptions hold, capped at the limit `nbytes_max`.
+
+        The engine keeps them only for debugging, so the supervisor does not count this much
+        against the engine's memory limit.
+        """
         return min(self.nbytes, self._nbytes_max)
 
     def add(self, task_id: TaskId, error: BaseException) -> None:
-        """Keep a failed task's exception for debugging, or record why it cannot be kept."""
+        """Keep a failed task's exception with its frames, so the user can debug it later.
+
+        It is not kept if its variables are too large, or include an open file or a held lock
+        that could block other tasks. The reason is then recorded, for `find` to tell the user.
+        """
         if not self._nbytes_max:
             return
         error.__traceback__ = users_part(error.__traceback__)
@@ -111,7 +119,11 @@ class KeptErrors:
         return self._keep(task_id, kept._replace(nbytes=grown_bytes))
 
     def _keep(self, task_id: TaskId, kept: Kept) -> int:
-        """Store an exception, drop the oldest beyond the limits; return the bytes freed."""
+        """Store an exception for debugging; drop the oldest ones if there are too many.
+
+        Older ones are also dropped while their frames together exceed the memory limit, but
+        this one always stays. Return the bytes that the dropped ones held.
+        """
         with self._lock:
             self._kept[task_id] = kept
             self._kept.move_to_end(task_id)
@@ -121,7 +133,12 @@ class KeptErrors:
             return before_bytes - self.nbytes
 
     def _size_of(self, error: BaseException) -> int | str:
-        """Return how much memory only the frames of an error hold, or why not to keep them."""
+        """Estimate the bytes that keeping an error's frames for debugging would cost.
+
+        If they must not be kept, return the reason for the user instead: their variables are
+        too large, cannot be measured, or include something open, such as a file. Values in the
+        engine's namespace do not count, because they stay alive anyway.
+        """
         try:
             nbytes, opened = _held_by(error, self._names.values())
         except Exception as trouble:  # noqa: BLE001 - a property of the user's own classes
@@ -139,9 +156,9 @@ class KeptErrors:
         return nbytes
 
     def find(self, task_id: str) -> BaseException | str:
-        """Return the exception of a failed task, or a text that says why it was not kept.
+        """Return a failed task's exception for the debugger, or a text on why it was not kept.
 
-        An empty `task_id` means the task that failed last.
+        An empty `task_id` means the latest exception that is kept, even if a later one was not.
         """
         if not task_id:
             with self._lock:
@@ -157,7 +174,11 @@ class KeptErrors:
         return self._reasons.get(TaskId(task_id), default)
 
     def tick(self, now_s: float) -> float:
-        """Drop old errors; return when to call this again."""
+        """Drop the exceptions that were kept for debugging for an hour, to free their memory.
+
+        The engine calls this between tasks. Return the monotonic time at which the next
+        exception expires, or infinity if none is kept.
+        """
         if self._callers:
             self._clear_callers()
         with self._lock:
@@ -169,7 +190,11 @@ class KeptErrors:
         return math.inf
 
     def clear(self, reason: str = "the engine's names were cleared") -> None:
-        """Drop all errors; called from any thread."""
+        """Drop all exceptions that are kept for debugging, which frees their variables.
+
+        This happens when the user clears the engine's namespace, for example. A user who later
+        tries to debug one of these tasks is told `reason`. Any thread may call this.
+        """
         with self._lock:
             while self._kept:
                 self._drop(reason)
@@ -190,7 +215,10 @@ class KeptErrors:
         self._callers.clear()
 
     def _drop(self, reason: str) -> None:
-        """Drop the oldest error."""
+        """Drop the oldest exception that is kept for debugging, to free its frames' memory.
+
+        A user who later tries to debug that task is told `reason`.
+        """
         task_id, kept = self._kept.popitem(last=False)
         self._reasons.put(task_id, reason)
         self.nbytes -= kept.nbytes
@@ -226,7 +254,11 @@ def _held_by(error: BaseException, others: Iterable[object]) -> tuple[int, str]:
 
 
 def _locals_of(error: BaseException | None) -> Iterator[object]:
-    """Yield the variables in the frames of an error, and of those that caused it."""
+    """Yield the values of the local variables in the tracebacks of an error and its causes.
+
+    These objects stay alive while the error is kept for debugging, so they are checked for
+    their size and for open files.
+    """
     for _ in range(CHAIN_LENGTH_MAX):
         if error is None:
             return
@@ -252,7 +284,11 @@ def _nbytes_of(value: object) -> int:
 
 
 def _array_bytes(array: Any) -> int:  # noqa: ANN401 - of any library
-    """Return the size of an array, or of the one that only this view of it keeps alive."""
+    """Return how many bytes an array keeps in memory, to size a failed task's variables.
+
+    A small view, such as ``big[:10]``, counts with the size of the whole underlying array if
+    nothing else refers to that array.
+    """
     is_view = _is_builtin(getattr(type(array), "base", None)) and type(array.base) is type(
         array
     )
@@ -261,7 +297,11 @@ def _array_bytes(array: Any) -> int:  # noqa: ANN401 - of any library
 
 
 def _is_open(value: object) -> bool:
-    """Return whether an object is a file, a connection or a lock that others may wait for."""
+    """Return whether an object is an open file, an open connection or a held lock.
+
+    A failed task's frames are not kept for debugging if they refer to one, because it would
+    stay open and could block other tasks.
+    """
     if isinstance(value, _LOCKS):
         # Before Python 3.14, a recursive lock reveals that only in its repr.
         return repr(value).startswith("<locked")
@@ -278,7 +318,11 @@ def _is_open(value: object) -> bool:
 
 
 def _is_builtin(attribute: object) -> bool:
-    """Return whether an attribute of a class exists and is written in C."""
+    """Return whether an attribute of a class exists (is not None) and is written in C.
+
+    The variables of a failed task are measured through such attributes, like numpy's
+    ``nbytes``. A property or method in Python could be slow.
+    """
     return attribute is not None and not isinstance(
         attribute, property | types.FunctionType | types.MethodType
     )

@@ -61,7 +61,12 @@ class RemoteIO(io.TextIOBase):
         self._is_announced = False  # the client believes that the task has stopped
 
     def note_interrupt(self) -> None:
-        """End the conversation, because the task is interrupted; for signal handlers."""
+        """End the debugging session because the task is interrupted, and wake any reader.
+
+        Reads then return the end of the input, so the task does not stay at the prompt. If the
+        user has only interrupted one debugger command, the session goes on. A signal handler
+        may call this.
+        """
         if self.is_command_interrupted:
             self.is_command_interrupted = False
         else:
@@ -71,7 +76,11 @@ class RemoteIO(io.TextIOBase):
     # -- called by the debugger ------------------------------------------------------------
 
     def wait_for_user(self, where: str, timeout_s: float) -> bool:
-        """Tell the client where the task stopped; return whether a user attaches in time."""
+        """Tell the client that a task has stopped; return whether a user attaches in time.
+
+        This blocks the task for up to `timeout_s`, so that a breakpoint that nobody watches
+        does not hold the engine forever. `where` names the function and line of the stop.
+        """
         self._is_announced = True
         self._say("stopped", where)
         until_s = time.monotonic() + timeout_s
@@ -94,18 +103,31 @@ class RemoteIO(io.TextIOBase):
         return self.is_open
 
     def leave(self) -> None:
-        """Tell the client that the debugger has closed, and send its last output."""
+        """Tell the client that the debugger has closed, and send its last output.
+
+        Call this when the user continues or quits, so that the client stops waiting for another
+        prompt. Do nothing if no user is attached.
+        """
         if self.is_open:
             self.is_open = False
             self._say_closed(self._take_written())
 
     def report_end(self) -> None:
-        """Tell the client that the task has ended, if an interrupt prevented that earlier."""
+        """Tell the client that the debugger is closed, if it still thinks the task is stopped.
+
+        The engine calls this after a debugged task has ended, because an interrupt may have
+        prevented the usual message.
+        """
         if self._is_announced:
             self._say_closed()
 
     def readline(self, size: int | None = -1, /) -> str:  # type: ignore[override]
-        """Send the buffered output; return the user's answer, or "" at the end of input."""
+        """Show the debugger's prompt at the client, and return the line that the user types.
+
+        The prompt is all that was written since the last read. Requests for tab completion are
+        answered while this waits. Return "" if the user ends the input or quits, if the task is
+        interrupted, or if nobody answers for an hour. `size` is ignored.
+        """
         if self.ending is not None:
             return ""
         self._say("prompt", self._take_written())
@@ -135,7 +157,11 @@ class RemoteIO(io.TextIOBase):
                     pass  # it arrived too late
 
     def write(self, text: str) -> int:
-        """Buffer a string until the next prompt."""
+        """Buffer output of the debugger, which the client gets with the next prompt.
+
+        Very long output is shortened, so that a loop that prints cannot fill the memory. Return
+        the length of `text`, as files do.
+        """
         self._written.append(text)
         self._length += len(text)
         if self._length > 2 * TEXT_LENGTH_MAX:  # a loop that prints
@@ -147,11 +173,17 @@ class RemoteIO(io.TextIOBase):
         """Do nothing, so that the stream survives when ``exit()`` closes standard input."""
 
     def writable(self) -> bool:
-        """Return True."""
+        """Return True, because this stream stands in for stdout while a task is debugged.
+
+        The text that is written to it goes to the user at the client.
+        """
         return True
 
     def readable(self) -> bool:
-        """Return True."""
+        """Return True, because this stream stands in for stdin while a task is debugged.
+
+        Reading from it gives the lines that the user types at the client.
+        """
         return True
 
     # --------------------------------------------------------------------------------------
@@ -160,7 +192,11 @@ class RemoteIO(io.TextIOBase):
         self.ending = self.ending or ending
 
     def _next_order(self, until_s: float) -> TellDebugger | None:
-        """Wait for the user; return None if nobody answers or the task is interrupted."""
+        """Wait for the next debugger message from the user's client, such as a typed line.
+
+        The I/O thread queues these messages. Return None if none arrives before the monotonic
+        time `until_s`, or if the task is interrupted.
+        """
         while True:
             left_s = max(until_s - time.monotonic(), 0.0)
             try:

@@ -53,7 +53,12 @@ class TaskDebugger(Pdb):
         self._wait_for_user = wait_for_user
 
     def interaction(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
-        """Run the debugger's prompt; raise KeyboardInterrupt if the task is interrupted."""
+        """Run the debugger's prompt for the user at the client, when the task has stopped.
+
+        If no user is attached, wait for one first, and let the task continue if nobody comes.
+        Threads of the task take turns. `tb_or_exc` is the error of a post-mortem. Raise
+        KeyboardInterrupt if the task is interrupted meanwhile.
+        """
         with self._remote_io.turn:
             if self._remote_io.is_open or self._wait_for_user(_place_of(frame, tb_or_exc)):
                 self._interact(frame, tb_or_exc)
@@ -93,22 +98,38 @@ class TaskDebugger(Pdb):
                     self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
 
     def set_continue(self) -> None:
-        """Continue the task without its debugger."""
+        """Let the stopped task run on, as the debugger's ``continue`` command does.
+
+        Also tell the client that the debugger has closed, so that it waits for no further
+        prompt.
+        """
         super().set_continue()
         self._remote_io.leave()
 
     def set_quit(self) -> None:
-        """End the task, or the post-mortem of a failed one."""
+        """End the task, or the post-mortem of a failed one, for the ``quit`` command.
+
+        Also tell the client that the debugger has closed, so that it waits for no further
+        prompt.
+        """
         super().set_quit()
         self._remote_io.leave()
 
     def detach(self) -> None:
-        """Forget the breakpoints of a task that has ended."""
+        """Remove all breakpoints and close the debugger, when the debugged task has ended.
+
+        Otherwise later tasks on this engine would stop at the breakpoints that the user has
+        set.
+        """
         self.clear_all_breaks()
         self.set_continue()
 
     def stop_here(self, frame: FrameType) -> bool:
-        """Return whether to stop in a frame: never in the engine's own."""
+        """Return whether stepping should stop in a frame; never in the code of parallelz.
+
+        So the user steps only through the task. If they step out of the task's function, the
+        debugger closes and the engine carries on.
+        """
         if is_ours(frame):
             if is_below_task(frame):
                 self.set_continue()  # the task has returned
@@ -116,14 +137,22 @@ class TaskDebugger(Pdb):
         return bool(super().stop_here(frame))  # type: ignore[no-untyped-call]
 
     def get_stack(self, f: FrameType | None, t: TracebackType | None) -> tuple[Stack, int]:
-        """Return the stack without the frames of the engine, and the current index."""
+        """Return the stack from the task's function on, and the index of the current frame.
+
+        The engine's frames that have called the task are left out, so that commands such as
+        ``where`` and ``up`` do not lead the user into them.
+        """
         stack, index = super().get_stack(f, t)  # type: ignore[no-untyped-call]
         users = (number for number, (frame, _) in enumerate(stack) if not is_ours(frame))
         first = next(users, 0)
         return stack[first:], max(index - first, 0)
 
     def do_interact(self, arg: str) -> None:
-        """Start an interactive interpreter with the names of the frame; Ctrl-D ends it."""
+        """Start an interactive interpreter with the names of the frame; Ctrl-D ends it.
+
+        Use it to run several statements on the variables of the stopped task. ``exit()`` also
+        returns to the debugger, and does not end the task.
+        """
         with contextlib.suppress(SystemExit):  # exit() ends only the interpreter
             super().do_interact(arg)
 
@@ -146,7 +175,11 @@ class TaskDebugger(Pdb):
 
 
 def _place_of(frame: FrameType | None, error: BaseException | TracebackType | None) -> str:
-    """Return where a task has stopped, in readable form."""
+    """Return a text that tells the user where a task has stopped in the debugger.
+
+    An example is ``fit, model.py:12``. For an exception, it names the line that has raised it,
+    as in ``ValueError in fit, model.py:12``. It is "" if no frame is known.
+    """
     line, reason = 0 if frame is None else frame.f_lineno, ""
     if isinstance(error, BaseException) and error.__traceback__ is not None:
         *_, (frame, line) = traceback.walk_tb(error.__traceback__)

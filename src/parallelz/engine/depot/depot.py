@@ -112,7 +112,12 @@ class Depot:
             self._waker.wake()
 
     def run(self) -> None:
-        """Serve until the values are safe or no longer needed."""
+        """Serve this host's large results to other hosts, and block until the depot may exit.
+
+        That is when the controller says so. A depot that is leaving also exits once the engines
+        have ended and no value is left, or if the controller stays absent for a minute. All
+        connections are closed at the end.
+        """
         try:
             while not self._is_over:
                 self._turn()
@@ -276,7 +281,11 @@ def _read(fd: int, value_bytes: int, offset: int) -> bytes:
 
 
 class Fetching(Download):
-    """The download of one value into a file, which is created only when the download begins."""
+    """The state of one download of a large value from another host into a local file.
+
+    It adds the partly written `file` and the start time to the progress that `Download` tracks.
+    The file is created only when the download begins, so waiting downloads take no space.
+    """
 
     file: PartialFile | None = None
     began_s = 0.0
@@ -322,7 +331,11 @@ class Downloads:
         self._active = None
 
     def cancel(self, key: str) -> None:
-        """End a download, if there is one, and delete what has arrived."""
+        """Stop downloading the large value `key`, and delete its partly written file.
+
+        This frees the space when the value is no longer needed, or cannot be stored. Do nothing
+        if it is not being downloaded.
+        """
         download = self.by_key.pop(key, None)
         if download is not None:
             self._active = None
@@ -330,7 +343,12 @@ class Downloads:
                 self._files.abandon(download.file)
 
     def accept(self, piece: Piece) -> None:
-        """Store a piece if it is the next one of its value."""
+        """Write a received piece of a large value into that value's file on this host.
+
+        A piece that is not the next one is ignored. After the last piece, tell the controller
+        that the value is here. Also tell it if the source lacks the value or the file cannot be
+        written.
+        """
         download = self.by_key.get(piece.key)
         if download is None or download.file is None:
             return
@@ -364,13 +382,22 @@ class Downloads:
         self.cancel(download.order.key)
 
     def receive(self) -> None:
-        """Store what other depots have sent."""
+        """Write the pieces of large values that have arrived from other hosts into their files.
+
+        The depot's loop calls this on each turn, to collect the answers to `ask` from its
+        direct connections to other depots.
+        """
         for source in self.sources.values():
             for piece in source.receive():
                 self.accept(piece)
 
     def ask(self, now_s: float) -> None:
-        """Ask for the next pieces, and give up sources that do not answer."""
+        """Request the next pieces of the large values that this host is downloading.
+
+        The depot's loop calls this on each turn. Only the few oldest downloads are active. Each
+        asks another host's depot directly, or through the controller if it has no URL. A silent
+        connection is opened again, or reported to the controller if it has never answered.
+        """
         while self._active is None:
             ordered = (each for each in self.by_key.values() if each.order.number)
             active = heapq.nsmallest(ACTIVE_COUNT_MAX, ordered, lambda each: each.order.number)
@@ -414,7 +441,11 @@ class Downloads:
                     self._pause(download, "unreachable", cause)
 
     def close(self) -> None:
-        """End all downloads and connections."""
+        """Cancel all downloads, delete their partial files, and disconnect from other depots.
+
+        The depot calls this when it exits, and when a new controller takes over, which gives
+        its own orders. The object can still be used afterwards.
+        """
         for key in list(self.by_key):
             self.cancel(key)
         while self.sources:

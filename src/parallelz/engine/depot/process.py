@@ -116,7 +116,11 @@ class DepotProcess:
             os._exit(code)
 
     def _poll(self) -> int | None:
-        """Return the exit code of the process if it has just ended."""
+        """Reap the depot's process and return its exit code; None if it is still running.
+
+        This does not wait. After an exit, the object records that there is no process, so that
+        the supervisor can start a replacement or finish its shutdown.
+        """
         if (end := children.reap(self._pid)) is None:
             return None
         self._pid = 0

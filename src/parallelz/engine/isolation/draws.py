@@ -82,7 +82,11 @@ class DrawWatch:
 
 
 class _Numpy:
-    """Detects whether a task has drawn from numpy's global generator without seeding it."""
+    """Detects whether a task has drawn from numpy's global generator without seeding it.
+
+    It compares the generator's state after a task with the earlier one. The user can then be
+    warned that the script's ``np.random.seed(...)`` does not make the tasks repeatable.
+    """
 
     def __init__(self) -> None:
         import numpy.random
@@ -113,7 +117,11 @@ class _Numpy:
 
 
 class _Python:
-    """Detects whether a task has drawn from the module `random` without seeding it."""
+    """Detects whether a task has drawn from the module `random` without seeding it.
+
+    It compares the generator's state after a task with the earlier one. The user can then be
+    warned that the script's ``random.seed(...)`` does not make the tasks repeatable.
+    """
 
     def __init__(self) -> None:
         self._generator: Any = random.getstate.__self__  # type: ignore[attr-defined]

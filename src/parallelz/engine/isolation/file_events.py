@@ -140,13 +140,23 @@ class Files:
                 frame.f_globals.setdefault(READ_AT_IMPORT, {})[use] = self.before[use]
 
     def write(self, role: int, path: Any) -> None:  # noqa: ANN401 - any kind of path
-        """Record that the task has written a file; `role` says how, such as by appending."""
+        """Record that the task has written a file, which makes it an output of a cached call.
+
+        Later reads of it by the task then do not count as inputs. `role` says how it was
+        written: `CONTENT` for a usual write, `LOG` for appending, or `SIZE` for a new folder.
+        Files that the cache ignores are not recorded.
+        """
         name = self.name_of(path)
         if not self.is_ignored(name):
             self.written[name] = min(role, self.written.get(name, role))
 
     def mention(self, texts: Iterable[str], stack: Iterable[FrameType] = ()) -> None:
-        """Record as inputs the files, folders and glob patterns that these strings name."""
+        """Record as inputs the files, folders and glob patterns that these strings name.
+
+        The strings are arguments of a task or a subprocess, for example. Code that cannot be
+        observed may open these files, so the cached result must depend on them. `stack` has the
+        user's frames that have passed the strings on.
+        """
         for text in texts:
             self.texts.add(name := self.name_of(text))
             for role, _ in self.here.named_by([name]):
@@ -164,7 +174,12 @@ class Files:
         return self.here.is_ignored(name) or uploaded_files.is_held(name)
 
     def take(self, event: str, args: tuple[Any, ...], stack: list[FrameType]) -> None:  # noqa: C901, PLR0912
-        """Record one audit event, such as "open", with the user's frames that caused it."""
+        """Record the files that one Python audit event, such as "open", reads or writes.
+
+        This is how the cache learns a task's inputs and outputs, including listed folders,
+        renamed files and the files of subprocesses. `args` are the event's arguments, and
+        `stack` has the user's frames that have caused it.
+        """
         path: Any = args[0] if args else None
         if event in _STARTS:
             self.is_opaque = True
@@ -267,8 +282,9 @@ class Files:
     def report_on(self, folder: str) -> FolderReport | None:
         """Return how the files in a subprocess's folder have changed; None if too many.
 
-        The result has the present state of each file, and the earlier states of those that
-        differ.
+        The engine cannot see which files a subprocess opens, so the cache tells its inputs from
+        its outputs by this comparison. The result is a pair of dicts by file name: the present
+        state of each file, and the earlier states of those that differ.
         """
         before, after = self.program_folders[folder], self._states_in(folder)
         if before is None or after is None:
@@ -459,7 +475,12 @@ def _install() -> list[tuple[object, str, object]]:
 
 @contextlib.contextmanager
 def noted_in(files: Files) -> Iterator[None]:
-    """Record in `files` which files any thread reads or writes during the block."""
+    """Record in `files` which files any thread reads or writes during the block.
+
+    A cached task runs in this block, so that its result is computed again when one of these
+    files changes. Functions without an audit event, such as `os.stat`, are replaced by wrappers
+    until the block ends.
+    """
     replaced = [(home, name, getattr(home, name), new) for home, name, new in _install()]
     try:
         _running.append(files)

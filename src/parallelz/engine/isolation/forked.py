@@ -46,7 +46,11 @@ def leave(error: BaseException | None = None) -> NoReturn:
 
 
 def _status_after(error: BaseException | None) -> int:
-    """Print an error as Python does at the end of a program; return the exit status."""
+    """Return the exit status for a process that a task has forked, and print its error.
+
+    The process thus ends like an ordinary Python program: with 0 if `error` is None, with the
+    code of a `SystemExit`, and otherwise with a traceback and 1.
+    """
     if error is None:
         return 0
     if not isinstance(error, SystemExit):

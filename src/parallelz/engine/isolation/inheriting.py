@@ -44,9 +44,10 @@ program: Program | None = None
 
 
 def resources() -> ProgramResources | None:
-    """Return the program's open files and connections, in a fork for `parallelz.map`.
+    """Return the record of the program's open files and connections, in a map's fork.
 
-    Return None in any other process.
+    A worker that `parallelz.map` has forked uses it to avoid sharing them with the program, and
+    to explain errors that they cause. Return None in any other process.
     """
     return None if program is None else program.resources
 
@@ -94,9 +95,11 @@ def _has_own_streams() -> bool:
 
 
 def begin_engine(alive_fd: int, *kept_fds: int) -> None:
-    """Prepare a newly forked engine: close the supervisor's files, and call `begin_worker`.
+    """Prepare an engine that its supervisor has just forked to work as a pool's worker.
 
-    `alive_fd`, `kept_fds` and the files of the user's program stay open.
+    Close the descriptors that it has inherited from the supervisor, which are not the engine's
+    to hold open, and call `begin_worker`. `kept_fds`, the files of the user's program and
+    `alive_fd`, a pipe that breaks when the supervisor exits, stay open.
     """
     assert program is not None
     gc.freeze()  # so that no object of the supervisor closes its file again
@@ -138,7 +141,10 @@ def _warn(text: str) -> None:
 def finish_worker(*, is_of_map: bool = False) -> None:
     """Run finalizers and wait for threads, as a worker of `multiprocessing` does at its end.
 
-    A worker of `parallelz.map` also does what the end of the program would do after a loop.
+    Call this just before a worker exits, so that work which tasks have left pending is not
+    lost. With `is_of_map`, for a worker of `parallelz.map`, also do what the end of the program
+    would do after a loop: run the `atexit` handlers of tasks, and flush the files that they
+    have left open.
     """
     if (opened := resources()) is not None:
         opened.check_queues(_warn)  # first, because executors are stopped through queues

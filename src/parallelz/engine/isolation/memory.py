@@ -19,7 +19,11 @@ IDLE_SHARE = 50  # pause, in multiples of the time that a call takes: costs 2 % 
 
 
 class FreedMemory:
-    """Returns freed memory between tasks, as often as is cheap."""
+    """Gives the memory that tasks have freed back to the operating system, between tasks.
+
+    Otherwise the C library may keep it, and an idle engine would hold gigabytes. The calls of
+    ``malloc_trim`` are spaced out, so that they take at most about 2 % of the time.
+    """
 
     def __init__(self) -> None:
         self._has_run = False
@@ -27,11 +31,19 @@ class FreedMemory:
         self._limit_bytes = 0  # beyond it, the process has grown
 
     def note_task(self) -> None:
-        """Record that a task has run, which may have freed memory."""
+        """Record that a task has run, so that `tick` gives freed memory back to the system.
+
+        Without a new task, `tick` does nothing, so an idle engine spends no time on that.
+        """
         self._has_run = True
 
     def tick(self, now_s: float) -> float:
-        """Return freed memory if that is due; return when to call this again."""
+        """Give the memory that tasks have freed back to the operating system, if that is due.
+
+        It is due if a task has run since the last time, and a pause has passed that keeps the
+        cost low. Return the monotonic time at which to call this again, or infinity if nothing
+        is pending.
+        """
         if not self._has_run:
             return math.inf
         if self._next_s <= now_s < self._steady_s and private_bytes() < self._limit_bytes:

@@ -254,7 +254,13 @@ class Observer:
         return {} if self._objection else inherited
 
     def _remember_code(self, files: Files) -> dict[Use, State]:
-        """Record the modules that a task has imported by name; return the files they need."""
+        """Record the modules that a task has imported by name; return the files they need.
+
+        The client cannot foresee a call such as ``importlib.import_module(name)``, but the
+        cached result depends on that module. The returned dict has the state of its source, of
+        its imports, and of the files that they read when imported. `files` is the record of
+        what the task has used.
+        """
         expected, loaded = self._expected, self._loaded
         imported = files.imported
         if expected.hides_imports and self._code_counts[1] != len(sys.modules):
@@ -342,7 +348,10 @@ def _read_at_import(module: str) -> Mapping[Use, State]:
 
 
 def _other_versions(expected: Expected) -> tuple[tuple[str, str], ...]:
-    """Return the name and version of each package whose version is not the client's.
+    """Return the name and version of each package whose version here is not the client's.
+
+    The engine reports them with each cached task, so that the client can check whether the
+    result is valid for its own versions, which are in `expected`.
 
     If a package was upgraded while the engine ran, both its old and its new version are
     compared, because a task may use either.
@@ -383,7 +392,11 @@ def _loaded(files: Files, name: str, memory: Any) -> dict[Use, State]:  # noqa: 
 
 
 def _strings_in(values: list[Any]) -> Iterable[str]:
-    """Yield the strings and paths in arguments, and in their items and attributes."""
+    """Yield the strings and paths in a task's arguments, and in their items and attributes.
+
+    Any of them may name an input file on which the cached result depends. The search appends to
+    `values`, and ends after about `STRINGS_MAX` objects.
+    """
     for value in values:  # it grows meanwhile
         kind, room = type(value), max(STRINGS_MAX - len(values), 0)
         if issubclass(kind, str | os.PathLike):

@@ -95,6 +95,9 @@ def detached(value: object, sequences: list[Any]) -> object:
 def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
     """Give the sets of strings inside some values the same order in each process.
 
+    Otherwise a seeded call that iterates over such a set, or draws from it, could give another
+    result on another worker.
+
     Sets are rebuilt in place. Return the values, with each frozenset among them replaced.
     Return None if there is no set, or if the user has chosen a hash seed.
     """
@@ -143,8 +146,9 @@ def _can_be_shuffled(value: Any) -> bool:  # noqa: ANN401 - any object
 def _inside(values: Iterable[Any]) -> list[Any]:
     """Return these values and the objects nested in them, up to about `OBJECTS_MAX`.
 
-    The search follows lists, tuples, dictionaries and attributes. Numbers and strings are left
-    out.
+    A seeded call looks among them for sets and for lists that it may shuffle, whose order would
+    make its result unrepeatable. The search follows lists, tuples, dictionaries and attributes.
+    Numbers and strings are left out.
     """
     found = [each for each in values if type(each) not in SIMPLE_TYPES]
     for value in found:  # it grows meanwhile

@@ -67,14 +67,24 @@ def inner_seed() -> int | None:
 
 
 def start_stream(index: object, seed: object) -> None:
-    """Seed all global random generators for item `index` of a map with this seed."""
+    """Seed all global random generators for item `index` of a map with this seed.
+
+    The item then draws the same numbers in each run, whichever worker runs it. This covers
+    `random` and numpy, and torch, numba and polars if they are imported. `end_streams` undoes
+    it.
+    """
     if not borrowed:
         borrowed.append(_Generators())
     borrowed[0].seed(index, seed)
 
 
 def end_streams() -> None:
-    """Restore the global random generators after seeded calls. Call this before other code."""
+    """Undo the seeding of the global random generators after the calls of a seeded map.
+
+    Call this before any other code runs, or a task without a seed would continue the seeded
+    numbers. Seeded calls in a row skip it, because it takes as long as seeding. Do nothing if
+    no seed is in effect.
+    """
     if borrowed:
         borrowed.pop().restore()
 
@@ -130,7 +140,11 @@ def stream_suspended() -> Iterator[None]:
 
 @contextlib.contextmanager
 def generators_kept() -> Iterator[None]:
-    """Undo what the calls of a block, seeded or not, do to the program's generators."""
+    """Restore the states of the global random generators after the block.
+
+    The program uses this when it recomputes items of a map to check their results. Whether
+    these calls are seeded or not, the program then draws the same numbers as without the check.
+    """
     with stream_suspended(), _states_restored():
         try:
             yield
@@ -155,20 +169,32 @@ def _states_restored() -> Iterator[None]:
 
 
 def seed_imported_torch() -> bool:
-    """Seed a newly imported torch if the running task is seeded; return whether it is."""
+    """Seed torch, which was just imported, if the running task has a seed.
+
+    The generators are seeded when a task starts, so a torch that the task imports later would
+    draw unrepeatable numbers. Return whether the task has a seed.
+    """
     if borrowed:
         borrowed[0].seed_torch()
     return bool(borrowed)
 
 
 def seed_imported(library: str) -> None:
-    """Seed numba or polars, which the running task has just imported, if the task is seeded."""
+    """Seed numba or polars, which the running task has just imported, if the task is seeded.
+
+    The generators are seeded when a task starts, so a library that the task imports later would
+    draw unrepeatable numbers. `library` is "numba" or "polars".
+    """
     if borrowed:
         _SEEDERS[library](borrowed[0].stream.bits)
 
 
 def loaded_torch() -> Library:
-    """Return torch if its import has finished, otherwise None."""
+    """Return the module torch if its import has finished, otherwise None.
+
+    This never imports torch, which is slow and optional. Its random generators only need to be
+    seeded or restored if the user's code has loaded it.
+    """
     torch = sys.modules.get("torch")
     return torch if hasattr(torch, "initial_seed") else None
 
@@ -191,7 +217,12 @@ class _Stream:
 
 
 class _Generators:
-    """The global generators while seeded calls use them, and their earlier states."""
+    """Seeds the global random generators for each item of a seeded map, and undoes that.
+
+    One object lasts for all seeded calls in a row. It remembers what `restore` needs, so that
+    later tasks without a seed do not continue the seeded numbers. `stream` identifies the
+    running item.
+    """
 
     stream: _Stream
 
@@ -306,7 +337,11 @@ def _unseeded(_pid: int) -> Generator:
 
 @functools.cache
 def _torch_devices(torch: Library) -> list[tuple[Library, int]]:
-    """Return torch's backend module, such as ``torch.cuda``, and the index of each GPU."""
+    """Return torch's backend module, such as ``torch.cuda``, and the index of each GPU.
+
+    Each GPU has its own random generator, which must be seeded and restored besides that of the
+    CPU. Without a GPU, the list is empty, and a faster way of seeding suffices.
+    """
     modules = [getattr(torch, name, None) for name in ("cuda", "xpu", "mps")]
     counts = [(each, getattr(each, "device_count", int)()) for each in modules]
     return [(each, index) for each, count in counts for index in range(count)]

@@ -52,7 +52,12 @@ class SignalHandlers:
         self._seen = tuple(map(getsignal, NUMBERS))
 
     def _guarded(self, handler: Handler, number: int, frame: FrameType | None) -> None:
-        """Call a task's handler. If it raises while no task is running, only log the error."""
+        """Call a signal handler that a task has installed; between tasks, only log its error.
+
+        This wrapper replaces such a handler. Otherwise a late timeout signal, for example,
+        would raise an exception in the engine's own code and end the engine. During a task, the
+        error propagates.
+        """
         try:
             handler(number, frame)
         except BaseException:

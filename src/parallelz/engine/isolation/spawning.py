@@ -35,7 +35,11 @@ class MainName(str):
     _names: dict[str, object]
 
     def __new__(cls, names: dict[str, object]) -> MainName:
-        """Create the string "__main__"; `names` are the globals of that module."""
+        """Create the string "__main__", with the engine's namespace `names` attached.
+
+        When `multiprocessing` pickles this string for a process that a task spawns, the user's
+        functions and classes in `names` travel with it.
+        """
         made = super().__new__(cls, "__main__")
         made._names = names
         return made
@@ -88,7 +92,12 @@ def receive(modules: Modules, data: bytes, buffers: list[bytes]) -> str:
 
 
 def fill(namespace: dict[str, object]) -> None:
-    """Unpickle the functions and classes that `receive` has stored into this namespace."""
+    """Put the user's functions and classes into the main module of a spawned process.
+
+    A process that a task starts with `multiprocessing` has no script to import them from. So
+    they are unpickled from the start-up data that `receive` has stored. `namespace` is the
+    globals of that main module.
+    """
     set_namespace(namespace)
     importable.started_s = time.time()
     for modules, data, buffers in _received:

@@ -54,9 +54,11 @@ Reply = dict[str, Any]
 
 
 class EngineKernel(Kernel):  # type: ignore[misc]
-    """A kernel whose cells run in the main thread of the engine, between its tasks.
+    """A Jupyter kernel through which a notebook or console runs code inside an engine.
 
-    It runs in the event loop of its own thread.
+    The user can thus inspect and change the engine's variables. The kernel answers requests in
+    the event loop of its own thread, but cells run in the engine's main thread, between its
+    tasks.
     """
 
     implementation = "parallelz"
@@ -81,7 +83,10 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     @property
     def kernel_info(self) -> Reply:
-        """The first reply to frontends. (The base class would import a debugger.)"""
+        """The kernel's language, version and banner, which a Jupyter frontend asks for first.
+
+        This overrides the property of the base class, which would import a debugger.
+        """
         return {
             "protocol_version": kernel_protocol_version,
             "implementation": self.implementation,
@@ -108,7 +113,12 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         allow_stdin: bool = False,  # noqa: FBT001, FBT002
         **_: object,
     ) -> Reply:
-        """Run a cell, and send its output while it runs."""
+        """Run a cell of an attached notebook on the engine, and return Jupyter's reply.
+
+        The cell runs in the main thread between two tasks, and its output is sent while it
+        runs. If it has to wait for a task, the user is told so. If it fails, the cells that are
+        queued behind it are usually aborted.
+        """
         self._allow_stdin = allow_stdin
         shown = CellOutput()
         self._cell = cell = MainThreadCall(
@@ -146,7 +156,11 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         return content
 
     async def _abort_waiting(self) -> None:
-        """Abort the cells that have arrived, but none that is sent after the reply."""
+        """Abort the notebook cells that are queued behind one that has just failed.
+
+        So "Run All" stops at the first error. A cell that the frontend sends after it has got
+        the error's reply still runs.
+        """
         self._aborting = True
 
         async def go_on() -> None:
@@ -164,12 +178,19 @@ class EngineKernel(Kernel):  # type: ignore[misc]
             self.send_response(self.iopub_socket, kind, json_clean(content), channel="shell")
 
     def _send_interrupt_children(self) -> None:
-        """Interrupt the cell, but never a task."""
+        """Interrupt or cancel the current cell, when the user interrupts the Jupyter kernel.
+
+        The base class would signal the whole process, which could hit a task of the cluster.
+        """
         if self._cell is not None:
             self._engine.interrupt_call(self._cell)
 
     async def do_complete(self, code: str, cursor_pos: int) -> Reply:
-        """Complete a name, unless the engine is busy."""
+        """Answer a Jupyter frontend's request for tab completion, from the engine's variables.
+
+        If the engine is busy with a task, reply with no matches, so that the frontend does not
+        hang.
+        """
         nothing = {"matches": [], "cursor_start": cursor_pos, "cursor_end": cursor_pos}
         usual: Reply = {"status": "ok", "metadata": {}, **nothing}
         return await self._answer(partial(_complete, code, cursor_pos), usual)
@@ -181,13 +202,22 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         detail_level: int = 0,
         omit_sections: Collection[str] = (),
     ) -> Reply:
-        """Explain a name, unless the engine is busy."""
+        """Answer a Jupyter frontend's request for help on the name at the cursor (Shift-Tab).
+
+        If the engine is busy with a task, reply that nothing was found, so that the frontend
+        does not hang.
+        """
         usual: Reply = {"status": "ok", "found": False, "data": {}, "metadata": {}}
         ask = partial(_inspect, code, cursor_pos, detail_level, omit_sections)
         return await self._answer(ask, usual)
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
-        """Return what `function` returns in the main thread, or `usual` if that is busy."""
+        """Compute a reply for a Jupyter frontend by calling `function` in the main thread.
+
+        Return the empty reply `usual` instead if that thread is busy with a task, or if
+        `function` fails or takes too long. So tab completion and help never make the frontend
+        hang.
+        """
         call = MainThreadCall(function)
         self._engine.call_in_main_thread(call)
         answer = asyncio.wrap_future(call.future)
@@ -217,7 +247,11 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
 
 class AttachedKernel:
-    """A kernel of Jupyter in its thread. Creating it waits until frontends can connect."""
+    """Runs a Jupyter kernel in a thread of an engine, so that notebooks can attach to it.
+
+    It owns the thread, the sockets and `connection_file`, which the user passes to
+    ``jupyter console --existing``. Creating it waits until frontends can connect.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -240,11 +274,19 @@ class AttachedKernel:
 
     @property
     def is_open(self) -> bool:
-        """Whether frontends can connect."""
+        """Whether the kernel is still running, so that Jupyter frontends can connect to it.
+
+        It is False after a frontend has shut the kernel down; `bind_kernel` then starts another
+        one.
+        """
         return self._thread.is_alive() and not self._over.is_set()
 
     def close(self) -> None:
-        """Detach all frontends, and remove the files."""
+        """Stop the Jupyter kernel's thread, which disconnects all notebooks and consoles.
+
+        The engine calls this when it exits, so that no connection file or socket file is left
+        behind. Wait up to two seconds for the thread.
+        """
         with contextlib.suppress(RuntimeError):  # the loop has ended already
             self._loop.call_soon_threadsafe(self._over.set)
         self._thread.join(END_TIMEOUT_S)
@@ -296,12 +338,15 @@ def _run_cell(
     expressions: dict[str, str],
     ask: Callable[..., str] | None,
 ) -> Reply:
-    """Run a cell in the engine's shell.
+    """Run the code of a notebook cell in the engine's namespace; return Jupyter's reply.
+
+    Call this in the main thread, between tasks. An error of the cell is not raised, but shown
+    and reported in the reply.
 
     Parameters
     ----------
     shown
-        Receives the output.
+        Collects the output, which the kernel's thread sends to the frontend.
     expressions
         To evaluate after the cell, by name.
     ask
@@ -325,7 +370,11 @@ def _run_cell(
 
 
 def _failure_of(error: BaseException) -> Reply:
-    """Describe an error with the user's own lines of its traceback."""
+    """Return the name, message and traceback of a cell's error, as Jupyter displays them.
+
+    The traceback leaves out the frames of parallelz, so that the user sees their own lines. A
+    hint about the likely cause is added if there is one.
+    """
     add_hint(error)
     info, _ = describe(error, files_to_skip())
     lines = info.traceback.splitlines()
@@ -344,7 +393,11 @@ def _asking(ask: Callable[..., str] | None) -> Iterator[None]:
 
 
 def _complete(code: str, cursor_pos: int) -> Reply:
-    """Return how the name at the cursor may continue."""
+    """Return the tab completions at the cursor in `code`, as a reply to a Jupyter frontend.
+
+    The reply has the matches, and the range of the text that they replace. Call this in the
+    main thread, because it reads the engine's variables.
+    """
     with provisionalcompleter():
         found = list(current_shell().Completer.completions(code, cursor_pos))
         found = list(rectify_completions(code, found))
@@ -358,7 +411,11 @@ def _complete(code: str, cursor_pos: int) -> Reply:
 
 
 def _inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -> Reply:
-    """Return the documentation of the name at the cursor."""
+    """Return the documentation of the name at the cursor, as a reply to a Jupyter frontend.
+
+    A notebook shows it for Shift-Tab. The name is looked up among the engine's variables. A
+    `detail` of 1 adds the source, and `omitted` names sections to leave out.
+    """
     name = token_at_cursor(code, cursor_pos)
     options = {"omit_sections": omitted} if omitted else {}  # IPython 7 lacks the keyword
     try:
