@@ -30,7 +30,11 @@ CRASHES = (
 
 
 class MPIOptions(msgspec.Struct, frozen=True):
-    """How the ranks are started."""
+    """Options for starting engines as the ranks of an MPI program, with ``engines="mpi"``.
+
+    They choose the ``mpiexec`` command and its arguments, the engines' Python, and the module
+    that initialises MPI in each engine.
+    """
 
     mpiexec: Annotated[
         str, Option("program that starts the ranks: mpiexec, mpirun or srun")
@@ -47,7 +51,11 @@ class MPIOptions(msgspec.Struct, frozen=True):
 
 
 class MPIEngines(LocalEngines):
-    """A set of engines that are the ranks of one MPI program."""
+    """Starts a set of engines with ``mpiexec``, as the ranks of one MPI program.
+
+    Tasks on these engines can then talk to each other through ``MPI.COMM_WORLD``. MPI ends all
+    ranks when one dies, so the engines can only be restarted together.
+    """
 
     name = "mpi"
     linger_s = 0.0

@@ -43,12 +43,22 @@ ENGINE_LAUNCHERS = {
 
 
 def to_engine_launcher(name: str) -> str:
-    """Return the name of a launcher of engines; raise ClusterError if there is none."""
+    """Check the user's option ``engines``, and return the launcher's short name.
+
+    The launcher, such as "local", "ssh" or "slurm", decides how engines are started.
+    ipyparallel's names are accepted, so "MPIEngineSetLauncher" gives "mpi". Raise ClusterError
+    if it is unknown.
+    """
     return _checked(name, ENGINE_LAUNCHERS)
 
 
 def to_controller_launcher(name: str) -> str:
-    """Return the short name of a controller's launcher; raise ClusterError if it is unknown."""
+    """Check the user's option ``controller``, and return the launcher's short name.
+
+    The launcher, such as "local", "ssh" or "slurm", decides where the controller runs.
+    ipyparallel's names are accepted, too. Raise ClusterError if the launcher is unknown or,
+    like "mpi", starts only engines.
+    """
     if launcher_name(name) in ENGINE_LAUNCHERS.keys() - CONTROLLER_LAUNCHERS.keys():
         raise ClusterError(
             f"{name!r} starts engines only, because a controller is one process; leave this out"
@@ -58,7 +68,11 @@ def to_controller_launcher(name: str) -> str:
 
 
 def _checked(name: str, launchers: Mapping[str, str]) -> str:
-    """Return our name of a launcher, which may be given as in ipyparallel."""
+    """Return the key in `launchers` for the launcher that the user has called `name`.
+
+    ipyparallel's names work, too: "MPIEngineSetLauncher" gives "mpi". For an unknown name,
+    raise a ClusterError that suggests the most similar one.
+    """
     known = launcher_name(name)
     if known not in launchers:
         hint = nearest(str(name), launchers)
@@ -67,7 +81,12 @@ def _checked(name: str, launchers: Mapping[str, str]) -> str:
 
 
 class ClusterOptions(msgspec.Struct, frozen=True):
-    """A cluster as a whole."""
+    """Options for a cluster as a whole, rather than for one of its processes.
+
+    They say how many engines to start, how far that number may grow while tasks wait, which
+    launchers (such as ssh or slurm) start the engines and the controller, and how long starting
+    and stopping may take.
+    """
 
     n: Annotated[
         int | None,

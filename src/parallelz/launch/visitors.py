@@ -20,7 +20,12 @@ _SAVED = "parallelz.load(name, host=...) still reads the maps that had save_as"
 
 
 class OnAnotherNode(ClusterError):
-    """The cluster runs on another node, which shares its profile with this one."""
+    """Raised if an SSH login has reached a different node than the one that runs the cluster.
+
+    Login nodes often share one host name and one profile directory, so the cluster's files are
+    visible, but its processes and Unix sockets are not. A caller may catch this, and go through
+    the controller's network port instead.
+    """
 
 
 def find_cluster(profile: str, profile_dir: str, cluster_id: str) -> ConnectionInfo:
@@ -64,7 +69,12 @@ def connect_to_controller(
 
 
 def is_reachable(facts: cluster_file.ClusterFacts) -> bool:
-    """Return whether this node can connect to the controller of a cluster."""
+    """Return whether this node can connect to a cluster's controller, by trying it.
+
+    `facts` is the content of the cluster file, which may have been written on another node with
+    the same file system. ``ipclusterz stop`` and ``status`` can act on such a cluster only
+    through its controller.
+    """
     with contextlib.suppress(ClusterError, OSError):
         if (info := _running("", facts.profile_dir, facts.cluster_id)) is not None:
             _connect(info).close()
@@ -94,10 +104,11 @@ def _running(profile: str, profile_dir: str, cluster_id: str) -> ConnectionInfo 
 
 
 def _connect(info: ConnectionInfo) -> socket.socket:
-    """Return a socket that is connected to the controller.
+    """Return a socket to the controller in `info`, for a client that has logged in by SSH.
 
     Prefer TCP to the Unix socket, because a client uses its encryption keys if the controller
-    offers TCP.
+    offers TCP. Raise `OnAnotherNode` if the controller runs on a node that this one cannot
+    reach.
     """
     addresses = [Listening.of(url) for url in info.tcp_urls]
     if not is_this_host(info.host_id):

@@ -15,18 +15,30 @@ T = TypeVar("T")
 
 
 class Parser(Protocol):
-    """An `argparse.ArgumentParser`, or a group of its arguments."""
+    """The type of anything to which `add_flags` can add command-line flags.
+
+    That is an `argparse.ArgumentParser`, or a group of its arguments. A protocol is needed
+    because argparse has no public base class for both.
+    """
 
     @property
     def add_argument(self) -> Callable[..., argparse.Action]:
-        """The method that defines a flag."""
+        """The method of `argparse` that defines a command-line flag, such as ``--port``.
+
+        It is declared as a property only for type checkers, so that both a parser and a group
+        of arguments match this protocol, whatever their signatures.
+        """
         ...
 
 
 def add_flags(
     parser: Parser, struct: type[msgspec.Struct], names: Collection[str] | None = None
 ) -> None:
-    """Add the flags of a struct's options. Those that a user does not give are None.
+    """Add a command-line flag to `parser` for each option that the class `struct` declares.
+
+    The help text and the check of the value come from that declaration, and options without
+    flags are skipped. A flag that the user omits is parsed as None, so it does not override a
+    configured value.
 
     Parameters
     ----------

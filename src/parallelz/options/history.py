@@ -108,23 +108,30 @@ NO_LIMITS = HistoryOptions(max_bytes=None)
 
 
 def is_postgresql(store: str) -> bool:
-    """Return whether this is the name or a URL of a PostgreSQL database."""
+    """Return whether the option `store` puts the task history into a PostgreSQL database.
+
+    It does if it is "postgresql", or a URL that starts with ``postgresql://`` or
+    ``postgres://``. Unlike "sqlite" or "memory", such a store needs a connection string; see
+    `conninfo_of`.
+    """
     return store == POSTGRESQL or store.startswith(_SCHEMES)
 
 
 def to_store(text: str) -> str:
-    """Return `text` if it names a store that can be used here.
+    """Check the user's choice of where to store the task history, and return it unchanged.
+
+    This reports a mistake before the controller starts. It does not connect to a database.
 
     Parameters
     ----------
     text
-        One of `STORES`, or the URL of a PostgreSQL database.
+        One of `STORES`, such as "sqlite", or the URL of a PostgreSQL database.
 
     Raises
     ------
     ClusterError
         If there is no such store, a package that it needs is not installed, or the URL is
-        invalid or contains a password.
+        invalid or contains a password, which other users could read on a command line.
     """
     if text in STORES and text != POSTGRESQL:
         return text

@@ -108,7 +108,11 @@ class OptionField(NamedTuple):
 
     @property
     def flags(self) -> tuple[str, ...]:
-        """Its names on command lines, besides ``--Section.name``."""
+        """The command-line flags that set this option, such as ``--history-max-count``.
+
+        Unless they are declared, one is derived from the option's keyword for `Cluster`, if it
+        has one. The long form, such as ``--History.max_count``, is not included.
+        """
         if self.option.flags is not None or not self.option.keyword:
             return self.option.flags or ()
         return (f"--{self.option.keyword.replace('_', '-')}",)
@@ -145,7 +149,12 @@ class OptionField(NamedTuple):
         return f"{text} {self.default!r}: {meaning}." if meaning else text
 
     def to_value(self, given: object) -> object:
-        """Convert the user's input; raise ClusterError if it is invalid."""
+        """Check what the user has `given` for this option, and return the value to store.
+
+        For example, ``"2GB"`` for a size becomes a number of bytes. None, or the value of an
+        option without a converter, is returned unchanged. Raise ClusterError if the value is
+        invalid, or cannot be sent to other processes.
+        """
         convert = self.option.convert or _CONVERTERS.get(self.given_type)
         if given is None or convert is None:
             return given
@@ -163,7 +172,12 @@ class OptionField(NamedTuple):
 
 @functools.cache
 def options_of(struct: type[msgspec.Struct]) -> Mapping[str, OptionField]:
-    """Return the options of a struct by name: its own first, then inherited ones."""
+    """Return the declarations of the user's options in a class such as `HistoryOptions`.
+
+    The keys are the names of the fields that are annotated with an `Option`: the class's own
+    first, then inherited ones. Command-line flags, configuration files and the documentation
+    are all derived from the result.
+    """
     found: dict[str, OptionField] = {}
     own = inspect.get_annotations(struct)
     for field in sorted(
@@ -200,7 +214,12 @@ def changed(options: T, arguments: Mapping[str, object]) -> T:
 
 
 def as_arguments(options: msgspec.Struct) -> list[str]:
-    """Return the command line arguments that hand options to a process, but no private ones."""
+    """Return ``["--options", json]``, with which a launcher hands `options` to a new process.
+
+    Only values that differ from their defaults are included; without any, the list is empty.
+    Options that may hold secrets are left to `as_variables`, because all users of a host can
+    read a command line.
+    """
     text = to_json(options, private=False)
     return [] if text == "{}" else ["--options", text]
 
@@ -239,10 +258,11 @@ def from_arguments(text: str, options_type: type[T]) -> T:
 
 
 def to_json(options: msgspec.Struct, *, private: bool | None = None) -> str:
-    """Return the options that differ from their defaults, by name, as one line of ASCII.
+    """Return the options that differ from their defaults as JSON, for another process.
 
-    Job scripts and remote shells may spoil other characters. `private` chooses only the private
-    options, or only the others.
+    The text is one line of ASCII, because job scripts and remote shells may spoil other
+    characters. With `private` True, it has only the options that may hold secrets; with False,
+    only the others; with None, both.
     """
     defaults = type(options)()
     secret = {

@@ -28,9 +28,10 @@ def to_built_in_scheme(name: str) -> str:
 
 
 def to_scheme(name: str) -> str:
-    """Return the name of a scheme unchanged, if it can exist.
+    """Check the option ``scheme``, the rule for choosing a task's engine; return it unchanged.
 
-    Only the controller can import a user's own class, named ``module:Class``.
+    It is a built-in name such as "leastload", or a user's own class, named ``module:Class``.
+    That form is accepted unchecked, because only the controller can import the class.
 
     Raises
     ------
@@ -41,7 +42,11 @@ def to_scheme(name: str) -> str:
 
 
 class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How the controller distributes load-balanced tasks."""
+    """Options for how the controller distributes load-balanced tasks among the engines.
+
+    `scheme` is the rule that chooses a task's engine, by default the least loaded one. `hwm`
+    limits how many tasks an engine may hold at a time.
+    """
 
     scheme: Annotated[
         str,

@@ -36,7 +36,11 @@ _WORKER_COUNTS = ("n_workers", "max_workers", "num_workers", "processes", "n_job
 
 
 def nearest(name: str, known: Collection[str]) -> str:
-    """Return a hint for an unknown name: the most similar one, or all names."""
+    """Return the end of an error message about a misspelt `name`, such as "did you mean ssh?".
+
+    It suggests the most similar of the valid names `known`, ignoring case. If none is close, it
+    lists them all.
+    """
     import difflib  # imported here, because only mistakes need it
 
     by_lower = {each.lower(): each for each in known}
@@ -56,7 +60,12 @@ def suggesting_with(advise: Callable[[str], str]) -> Callable[[Callable[P, T]], 
 def suggesting(
     function: Callable[P, T], advise: Callable[[str], str] = lambda name: ""
 ) -> Callable[P, T]:
-    """Make a function suggest the right name when it is called with an unknown keyword."""
+    """Wrap `function`, so that an unknown keyword raises a TypeError with a hint.
+
+    A user who misspells an argument then reads "did you mean ...?" with the most similar
+    parameter. ``advise(keyword)`` may return a better hint, or "". For other libraries' names
+    for the number of engines, such as ``n_jobs``, the hint is to use `n`.
+    """
     code = cast("FunctionType", function).__code__
     known = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
 
@@ -75,7 +84,10 @@ def suggesting(
 
 
 def is_bool(value: object) -> bool:
-    """Return whether a value is a bool of Python or of numpy."""
+    """Return whether a value is a bool of Python or of numpy, without importing numpy.
+
+    A bool can pass for 0 or 1, so code that expects an integer uses this to tell them apart.
+    """
     return type(value).__name__ in ("bool", "bool_")
 
 
@@ -93,7 +105,10 @@ def integer_of(value: object) -> int | None:
 
 
 def signal_name(value: str | SupportsIndex) -> str:
-    """Return the name of a signal, which other systems know, or its number if it has none.
+    """Return the name, such as "SIGUSR1", of a signal that is given by name or number.
+
+    A client sends signals to engines by name, because the numbers differ between operating
+    systems. A signal without a name gives its number as a string.
 
     Raises
     ------
@@ -133,28 +148,42 @@ def named(name: str, convert: Callable[[Any], T], given: object) -> T:
 
 
 def to_count(value: Countable) -> int:
-    """Return the user's value for an option as an int of 1 or more; it may be a string.
+    """Return the user's value for an option as an int of 1 or more.
+
+    It checks counts such as ``n_max``. A string from a command line or a numpy integer is
+    accepted, but a bool or a float is not.
 
     Raises
     ------
     ClusterError
-        If the value is invalid. The functions below do the same.
+        If the value is invalid.
     """
     return _whole(value, 1, "a whole number, 1 or more")
 
 
 def to_count_or_0(value: Countable) -> int:
-    """Return the user's value for an option as an int of 0 or more, or raise ClusterError."""
+    """Return the user's value for an option as an int of 0 or more, or raise ClusterError.
+
+    It is for counts where 0 makes sense, such as the number of engines to start. A string from
+    a command line or a numpy integer is accepted, but a bool or a float is not.
+    """
     return _whole(value, 0, "a whole number, 0 or more")
 
 
 def to_port(value: Countable) -> int:
-    """Convert a port number; 0 means any free port."""
+    """Return the user's value for a TCP port to listen on as an int, or raise ClusterError.
+
+    It must be from 1 to 65535, or 0 for any free port. It may be a string from a command line.
+    """
     return _whole(value, 0, "a port: 1 to 65535, or 0 for one that is free", most=65535)
 
 
 def to_seconds(value: Measurable) -> float:
-    """Return the user's value as a finite number of seconds above 0, or raise ClusterError."""
+    """Return the user's value as a finite number of seconds above 0, or raise ClusterError.
+
+    It checks options such as timeouts, for which 0, infinity or NaN would make no sense. A
+    string from a command line, such as ``"2.5"``, is accepted.
+    """
     number = _number(value)
     if not 0 < number < math.inf:
         raise ClusterError(f"must be a number more than 0, not {value!r}")
@@ -162,7 +191,11 @@ def to_seconds(value: Measurable) -> float:
 
 
 def to_grace(value: Measurable) -> float:
-    """Return the user's value as seconds, finite and 0 or more, or raise ClusterError."""
+    """Return the user's value as seconds, finite and 0 or more, or raise ClusterError.
+
+    It converts waiting times for which 0 means not to wait, such as how long a task at a
+    breakpoint waits for a debugger. `to_seconds` would refuse 0.
+    """
     number = _number(value)
     if not 0 <= number < math.inf:
         raise ClusterError(f"must be a number from 0 on, not {value!r}")
@@ -170,7 +203,11 @@ def to_grace(value: Measurable) -> float:
 
 
 def to_period(value: Measurable) -> float:
-    """Return the user's value as seconds from 0.001 to a million, or raise ClusterError."""
+    """Return the user's value as seconds from 0.001 to a million, or raise ClusterError.
+
+    It converts the timing options of heartbeats, such as the time between two of them. The
+    value may be a string from a command line.
+    """
     number = _number(value)
     if not 0.001 <= number <= 1e6:
         raise ClusterError(f"must be 0.001 to 1000000 seconds, not {value!r}")
@@ -191,7 +228,11 @@ def to_gpu_share(value: Measurable) -> float:
 
 
 def to_flag(value: object) -> bool:
-    """Convert True or False, also from numpy, from 1 or 0, or from a word such as ``"no"``."""
+    """Return the user's value for an on/off option as a bool, or raise ClusterError.
+
+    It accepts bools of Python or numpy, 1 and 0, and the words true, false, yes, no, on and off
+    in any case. A plain ``bool("no")`` would be True.
+    """
     flag = _FLAGS.get(str(value).strip().lower())
     if flag is None:
         raise ClusterError(f"must be True or False, not {value!r}")
@@ -199,28 +240,44 @@ def to_flag(value: object) -> bool:
 
 
 def to_text(value: object) -> str:
-    """Convert a string that can be part of a command line or a file name."""
+    """Return the user's value for a text option as a plain `str`, or raise ClusterError.
+
+    It must be a string already. Null characters are refused, because the value may become part
+    of a command line or a file name, which cannot contain them.
+    """
     if not isinstance(value, str) or "\0" in value:
         raise ClusterError(f"must be a string without null characters, not {value!r}")
     return str.__str__(value)
 
 
 def to_path(value: str | os.PathLike[str]) -> str:
-    """Return the user's string or path object as a plain string, or raise ClusterError."""
+    """Return the user's string or path object as a plain string, or raise ClusterError.
+
+    Options that name a file need this, because they are passed to other processes as JSON. The
+    file need not exist here, because it may be on another host.
+    """
     if not isinstance(value, str | os.PathLike):
         raise ClusterError(f"must be a path, not {value!r}")
     return to_text(os.fspath(value))
 
 
 def to_mapping(value: object) -> Mapping[str, Any]:
-    """Check that a value is a dictionary of options."""
+    """Return `value` if it is a mapping with string keys, or else raise ClusterError.
+
+    This gives the user a clear error at once for a wrong argument such as ``launcher_options``.
+    The values are not checked.
+    """
     if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
         raise ClusterError(f"must be a dict of names and values, not {value!r}")
     return value
 
 
 def to_size(size: int | str) -> int:
-    """Convert a number of bytes, or a string such as ``"500MB"`` or ``"2GiB"``."""
+    """Return the bytes in a user's size option, given as a number or with a unit.
+
+    ``"500MB"`` is 500 * 1000**2, and ``"2GiB"`` is 2 * 1024**3. Raise ClusterError if it is
+    malformed or less than 1 byte.
+    """
     found = _SIZE.fullmatch(str(size).strip())
     count = 0
     if found is not None:
@@ -249,7 +306,11 @@ def to_process_size(size: int | str) -> int:
 
 
 def to_allowance(size: int | str) -> int:
-    """Return the bytes in a size such as ``"500MB"``, or raise ClusterError; 0 is allowed."""
+    """Return the bytes in a size such as ``"500MB"``, or raise ClusterError; 0 is allowed.
+
+    It converts options that grant memory to a feature, such as ``debug_memory``, where 0 grants
+    none. `to_size` would refuse 0.
+    """
     return 0 if str(size).strip() == "0" else to_size(size)
 
 
@@ -287,7 +348,11 @@ LABELS_COUNT_MAX = 256
 
 
 def check_labels(names: Collection[object]) -> None:
-    """Raise ClusterError if there are too many labels or resources, or one is too long."""
+    """Raise ClusterError if an engine gets too many labels or resources, or too long a name.
+
+    `names` are the user's labels, such as "gpu", or names of resources, by which tasks choose
+    their engines. The limits are `LABELS_COUNT_MAX` names of `LABEL_LENGTH_MAX` characters.
+    """
     if len(names) > LABELS_COUNT_MAX:
         raise ClusterError(
             f"{len(names):,} names are too many; the limit is {LABELS_COUNT_MAX}"

@@ -46,12 +46,17 @@ class _Raised(NamedTuple):
 
 
 class Check:
-    """Computes `count` items of a map again in the program, and compares the results.
+    """Verifies a parallel map by computing `count` of its items again in the user's program.
 
-    `streams` are the random streams of the items, or None if the map has no seed.
+    This implements the option ``check=``. It reveals results that are silently wrong, because
+    the workers lack some state of the program, or a cache is out of date.
 
     Parameters
     ----------
+    call
+        The arguments of the map.
+    streams
+        The random streams of the items, or None if the map has no seed.
     cached
         The numbers of the items whose results have come from a cache.
     """
@@ -63,7 +68,13 @@ class Check:
         self._cached = cached
 
     def run(self, values: Sequence[object]) -> None:
-        """Recompute some of a map's results; warn if one differs, or print a summary."""
+        """Compute a few items again in this process, and compare with the map's `values`.
+
+        This shows a user of ``check=`` whether the map gives what a plain loop would. Issue a
+        `CorrectnessWarning` for the first difference, or else print a summary. Parts of a
+        result that vary from call to call, and items that may crash the program, are not
+        compared.
+        """
         found: dict[int, list[Difference]] = {}
         omissions = []
         with _announced_if_slow(), seeding.generators_kept():
@@ -144,10 +155,11 @@ class Check:
 
 
 def chosen_items(total: int, count: int, cached: set[int]) -> list[int]:
-    """Return the indices of `count` items to check, spread evenly over `total` items.
+    """Return the indices of the `count` items that a map's ``check=`` computes again.
 
-    The last item is always among them. If several are chosen, and only some results have come
-    from the cache, both a cached and a computed item are included.
+    They are spread evenly over `total` items, and include the last one. `cached` has the
+    indices whose results came from a cache. If several are chosen, and only some results are
+    cached, both kinds are included, because either may be wrong.
     """
     count = min(count, total)
     if count == 1:

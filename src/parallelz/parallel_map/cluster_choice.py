@@ -45,7 +45,12 @@ class ClusterChoice:
 
     @contextmanager
     def workers(self) -> Iterator[Workers]:
-        """Start or find the map's engines, and yield a view with the map's options."""
+        """Provide the engines for one map, for the length of a ``with`` block.
+
+        Reuse those of a `using` block or of a kept cluster, or else start some. The yielded
+        `Workers` has a load-balanced view with the map's options, to which the map submits its
+        tasks. A cluster that serves only this map is stopped afterwards.
+        """
         began_s = time.monotonic()
         with self.lost_forks, ExitStack() as started, self._start(started) as workers:
             ready_s = time.monotonic()

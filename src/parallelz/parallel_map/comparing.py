@@ -78,7 +78,11 @@ def _differences(
 
 
 class _Nothing:
-    """Stands for a key or attribute that one of the compared results lacks."""
+    """A placeholder for a key or attribute that only one of two compared results has.
+
+    Its repr is "missing", so the warning of a map's ``check=`` can say that ``result['x']`` is
+    missing on a worker. None would not do, because it may be a real value.
+    """
 
     def __repr__(self) -> str:
         return "missing"
@@ -98,9 +102,11 @@ def _may_be_draws(value: Value) -> bool:
 
 
 def _kind_of(value: Value) -> object:
-    """Return what two values must share to be compared part by part.
+    """Return a key that two results must share for ``check=`` to compare their contents.
 
-    That is the name of the class, or for an array, its shape and the kind of its elements.
+    If the keys differ, the results count as different as a whole. For an array, the key has its
+    shape and the kind of its elements. Otherwise it is the name of the class, because a cached
+    result may have a copy of the class.
     """
     if _is_array(value):
         return value.shape, value.dtype.kind, value.dtype.names, _is_plain_array(value)
@@ -257,7 +263,11 @@ def _vary(one: Value, other: Value) -> bool:
 
 
 def _are_equal_numbers(one: Value, other: Value) -> bool:
-    """Return whether both are equal lists of numbers; a shortcut for long lists."""
+    """Return whether both values are equal lists of only ints, or of only floats.
+
+    This saves ``check=`` from comparing two long results element by element in Python. False
+    only means that the slow comparison, which has a tolerance, must decide.
+    """
     if not type(one) is type(other) is list:
         return False
     return {*map(type, one), *map(type, other)} in ({int}, {float}) and one == other

@@ -15,7 +15,11 @@ _ELSEWHERE = ("host", "profile", "profile_dir")
 
 
 def is_local(options: Mapping[str, Any]) -> bool:
-    """Return whether the workers run on this computer, as far as the options say."""
+    """Return whether a map's cluster options ask for a fixed set of workers on this computer.
+
+    Only then can the number of workers follow from this computer's cores. The answer is False
+    with ``host``, a profile, ``n_max``, or a launcher such as ``engines="slurm"``.
+    """
     is_elsewhere = any(map(options.get, (*_ELSEWHERE, "n_max")))
     return not is_elsewhere and options.get("engines") in (None, "local")
 
@@ -33,10 +37,11 @@ def names_a_destination(options: Mapping[str, Any]) -> bool:
 
 
 def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of the options that `Cluster` accepts, although `n` may be negative.
+    """Return a copy of a map's cluster options in which the worker count `n` is not negative.
 
-    For local workers, -1 becomes the number of cores, -2 one less, and so on. For other
-    workers, a negative `n` is removed.
+    A user may write ``n=-1`` for all cores, but `Cluster` refuses that. For local workers, -1
+    becomes the number of cores, -2 one less, and so on. For other workers, a negative `n` is
+    removed.
     """
     n = integer_of(options.get("n"))
     if n is None or n >= 0:
@@ -47,7 +52,11 @@ def without_negative_n(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def warn_of_new_profile(options: Mapping[str, Any]) -> None:
-    """Warn if the profile does not exist, because its name is probably misspelt."""
+    """Warn if a map's cluster options name a configuration profile that does not exist.
+
+    The name is probably misspelt. An empty profile would be created silently, and the map might
+    run on this computer instead of the user's cluster. The warning suggests a similar name.
+    """
     name = options.get("profile")
     if not name or name == settings.DEFAULT_PROFILE or options.get("host"):
         return

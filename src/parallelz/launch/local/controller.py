@@ -39,9 +39,10 @@ ENDS_WHEN_ASKED = (0, -signal.SIGTERM, -signal.SIGINT)
 
 
 class LocalController(LaunchedController, LocalProcess):
-    """A controller on this host. Its connection files must exist before it starts.
+    """Starts a controller on this host, and restarts it if it dies unexpectedly.
 
-    Launchers of remote controllers that keep a local process inherit from this class.
+    The controller's connection files must exist before it starts. Launchers of remote
+    controllers that keep a local process inherit from this class.
     """
 
     makes_files = False
@@ -56,11 +57,19 @@ class LocalController(LaunchedController, LocalProcess):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the controller has died unexpectedly and was not restarted."""
+        """Whether the controller has died unexpectedly, and restarting it was given up.
+
+        That happens if it dies too often, or its program cannot be run. It tells a crash from a
+        requested stop, for example for the exit status of ``ipclusterz start``.
+        """
         return self._verdict != "" and self.state == "after"
 
     def start(self) -> None:
-        """Start the controller without waiting until it is ready."""
+        """Start the controller process, and return without waiting until it listens.
+
+        The controller reports that through a pipe. Call `wait_ready` to wait for it, and to
+        learn whether the start has failed.
+        """
         self._ready_fd, writer = os.pipe()
         try:
             self._spawn(self._command(ready_fd=number_for_child(writer)), [writer])
@@ -71,9 +80,11 @@ class LocalController(LaunchedController, LocalProcess):
             os.close(writer)
 
     def adopted(self, options: ControllerOptions, changing_facts: ChangingFacts) -> Self:
-        """Return a launcher with which this process restarts another process's controller.
+        """Return a launcher that takes over a controller that another process has started.
 
-        If the controller is dead already, the new launcher restarts it at once.
+        From then on, this process restarts the controller if it dies, or at once if it is dead
+        already. A restart uses `options`. `changing_facts` locks the cluster file, in which the
+        new process is recorded.
         """
 
         def wait_for_exit() -> int:
@@ -135,12 +146,21 @@ class LocalController(LaunchedController, LocalProcess):
             self._ready_fd = None
 
     def leave(self) -> None:
-        """Stop replacing the controller, because this process is about to end."""
+        """Leave the controller running, but do not restart it any more if it dies.
+
+        Call this when this process is about to exit and the cluster is to outlive it. It waits
+        for a restart that is under way.
+        """
         with self._may_start:
             self._is_unwanted.set()
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask the controller to end; after `grace_s`, kill it and its recorder."""
+        """Stop the controller for good, and wait until it has exited.
+
+        After `grace_s` seconds, kill it and its recorder, the process that writes the task
+        history. If it had already failed, close the listener that has been telling clients and
+        engines why.
+        """
         super().stop(grace_s)
         if self._tombstone is not None:
             self._tombstone.close()
@@ -148,7 +168,11 @@ class LocalController(LaunchedController, LocalProcess):
         self._close_ready_fd()
 
     def explain_end(self) -> str:
-        """Return how the controller ended and why it was not restarted, with its log's end."""
+        """Return the text for an error that tells the user why the controller is gone.
+
+        It says how the process has exited and why it was not restarted, and quotes the last
+        lines of its log.
+        """
         return describe_end(self._name, self.poll(), self.log, more=self._verdict)
 
     # -- in the thread that waits ------------------------------------------------------------

@@ -77,7 +77,11 @@ class LocalProcess(Launcher):
         self._is_unwanted = threading.Event()  # do not restart it
 
     def poll(self) -> int | None:
-        """Return the exit code (negative: the signal), None while it runs."""
+        """Return the launched process's exit code without waiting, or None while it runs.
+
+        A negative code is the signal that has killed it. A process that is restarted after a
+        crash counts as still running.
+        """
         return self._returncode if self._ended.done() else None
 
     def signal(self, signum: int) -> None:
@@ -87,7 +91,11 @@ class LocalProcess(Launcher):
                 send_signal(self.pid, signum)
 
     def terminate(self) -> None:
-        """Ask the process to exit, without waiting. Calling this again does nothing."""
+        """Send SIGTERM to the launched process, and prevent its restart, without waiting.
+
+        So a caller can let several processes shut down at the same time, and then wait for each
+        with `stop`. Calling this again does nothing.
+        """
         with self._may_start:  # a replacement either exists by now, or never will
             self._is_unwanted.set()
             if not self.is_stopping:
@@ -109,13 +117,22 @@ class LocalProcess(Launcher):
         return describe_end(self._name, self.poll(), self.log, line_count=self._log_lines_shown)
 
     def _private_variables(self) -> dict[str, str]:
-        """Return variables for the process that other users must not read."""
+        """Return extra environment variables for the launched process; none by default.
+
+        Subclasses pass options that may hold secrets this way, because all users of a host can
+        read a command line.
+        """
         return {}
 
     def _fork(
         self, fork: Fork, command: Sequence[str], log: int, fds: Sequence[int]
     ) -> int | None:
-        """Run the command in a fork, and return its pid; None if it must be a new program."""
+        """Start `command` as a fork of this process if possible, and return its pid.
+
+        A fork saves starting a new Python. This default returns None, so the caller runs a new
+        program; subclasses use `fork` instead. `log` is the descriptor for the output, and
+        `fds` are other descriptors to inherit.
+        """
         return None
 
     def _spawn(self, command: Sequence[str], pass_fds: Sequence[int] = ()) -> None:
@@ -135,7 +152,12 @@ class LocalProcess(Launcher):
     def _open(
         self, command: Sequence[str], pass_fds: Sequence[int] = (), *, heading: str = ""
     ) -> None:
-        """Start a child process, with this heading in its log."""
+        """Run `command` as a child process that logs to this launcher's file; record its pid.
+
+        This serves both the first start and restarts. `heading` is appended to the log first,
+        to mark a restart. The child inherits the descriptors `pass_fds`. It is a fork of this
+        process if the launcher allows that, and otherwise a new program.
+        """
         with open(self.log, "ab", opener=open_fd) as output:
             with contextlib.suppress(OSError):  # the disk is full: it can run all the same
                 output.write(heading.encode())
@@ -178,7 +200,11 @@ class LocalProcess(Launcher):
         ).start()
 
     def _follow(self) -> None:
-        """Wait until the process and all its replacements have exited, in a separate thread."""
+        """Wait for the launched process to exit, and restart it as often as that is wanted.
+
+        This runs in a background thread. After the last exit, it records the exit code and
+        marks the launcher as ended, so that callers see one process across all restarts.
+        """
         try:
             while True:
                 began_s = time.monotonic()
@@ -241,9 +267,11 @@ class LocalProcess(Launcher):
 
 
 class LocalEngines(EngineSet, LocalProcess):
-    """A set of engines on this host, under one supervisor.
+    """Starts and controls a set of engines on this host; it is the default launcher.
 
-    Launchers whose sets depend on one local process inherit from this class.
+    It runs one *supervisor* process, whose children are the engines. The launchers for MPI, SSH
+    and ``srun`` inherit from this class, because they also control their engines through one
+    local process.
     """
 
     linger_s: ClassVar[float] = settings.HAND_OVER_S + 1.0
@@ -259,11 +287,19 @@ class LocalEngines(EngineSet, LocalProcess):
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return the default number of engines: one per usable core."""
+        """Return how many engines to start if the user gives no `n`.
+
+        That is one for each core that this process may use, which can be fewer than the host
+        has.
+        """
         return usable_core_count()
 
     def start(self) -> None:
-        """Start the engines, without waiting until they are ready."""
+        """Start the process that launches this set's engines, and return at once.
+
+        The engines connect to the controller later, on their own. The set's directory of logs
+        is emptied first, so that old logs do not pile up.
+        """
         # One log per engine, in a directory that belongs to the set, so that logs do not pile
         # up. Those of the previous set are kept until the next one starts.
         log_dir = self.log.with_suffix("")
@@ -280,7 +316,11 @@ class LocalEngines(EngineSet, LocalProcess):
             self._changing_facts = changing_facts
 
     def _was_killed(self, returncode: int) -> bool:
-        """Whether the set ended because a process was killed, and not on request."""
+        """Return whether the exit code says that a signal has killed this set's process.
+
+        Only then may the set be restarted. One that has exited by itself, on request or with an
+        error, stays ended.
+        """
         return returncode < 0
 
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
@@ -308,7 +348,11 @@ class LocalEngines(EngineSet, LocalProcess):
         return True
 
     def _output(self) -> str:
-        """Return what the latest process has printed."""
+        """Return this set's log since its last restart, or "" if the log cannot be read.
+
+        Subclasses search it for signs of progress or failure, such as a host that ssh cannot
+        reach. The output of earlier processes is left out, because it is out of date.
+        """
         with contextlib.suppress(OSError):
             return self.log.read_text("utf-8", errors="replace").rpartition(ANOTHER_BEGINS)[2]
         return ""
@@ -338,7 +382,11 @@ class LocalEngines(EngineSet, LocalProcess):
         return engines_command(self._place, self.options, "", n=self.n, **flags)
 
     def signal(self, signum: int) -> None:
-        """Send a signal to each engine, or to the supervisor if it would terminate them."""
+        """Send a signal to each engine of this set, such as SIGINT to interrupt its task.
+
+        SIGTERM and SIGKILL go to the engines' parent, the supervisor, instead, because they are
+        meant to end the set.
+        """
         if signum in (signal.SIGTERM, SIGKILL):
             super().signal(signum)
         elif self.state == "running":
@@ -350,7 +398,12 @@ class LocalEngines(EngineSet, LocalProcess):
                         send_signal(child.pid, signum)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask the supervisor to stop its engines and wait; then kill what is left."""
+        """Stop this set's engines through their supervisor process, and wait until they exit.
+
+        Kill them if that takes more than `grace_s` seconds. Then kill whatever else is left in
+        their session, such as programs that tasks have started, so that nothing outlives the
+        set.
+        """
         was_running = self.state == "running"
         super().stop(grace_s)
         # An engine that its supervisor could not end may be left, or what tasks have started.
@@ -365,10 +418,20 @@ class LocalWatcher(LocalProcess):
     """The background process that restarts the controller of a daemonized cluster."""
 
     def start(self) -> None:
-        """Do nothing, because ``ipclusterz start`` makes itself the watcher."""
+        """Do nothing, because ``ipclusterz start`` makes itself the watcher.
+
+        The watcher is the background process that restarts a cluster's controller. This
+        launcher only waits for an existing one to exit, but every launcher must have this
+        method.
+        """
 
     def wait_for_exit(self, facts: LaunchedFacts) -> None:
-        """Wait until this watcher has noticed that its cluster was stopped, and has exited."""
+        """Wait for the watcher of a stopped cluster to exit, and stop it if it takes too long.
+
+        The watcher is the background process that restarts the controller, and `facts` has its
+        pid. It exits by itself when it notices the stop. Waiting ensures that it does not
+        outlive its cluster.
+        """
         self._attach(facts)
         if not self.wait(settings.STOP_GRACE_S):
             self.stop()
@@ -380,7 +443,11 @@ def _wait_for_non_child(pid: int, started: str) -> int:
 
 
 def keep_previous(log: Path) -> None:
-    """Rotate a log: start a new one and keep the previous one, two at most per process."""
+    """Rename `log` to ``*.log.previous``, before a process starts a fresh log there.
+
+    The user can then still read why the last run has failed. An older copy is overwritten, so
+    logs do not pile up.
+    """
     # Windows refuses while another program shows the log, which then continues.
     with contextlib.suppress(FileNotFoundError, PermissionError):
         log.replace(log.with_suffix(".log.previous"))

@@ -30,7 +30,12 @@ _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
 class Tombstone:
-    """Tells every peer that reconnects why the controller is gone, in a separate thread."""
+    """Listens at the address of a dead controller, and tells each peer why it is gone.
+
+    Engines and clients keep trying to reconnect, and would otherwise wait forever for a
+    controller that will not be restarted. A background thread answers them with `reason`.
+    `secrets` has the controller's address and keys.
+    """
 
     def __init__(self, secrets: ClusterSecrets, reason: str) -> None:
         self._secrets = secrets
@@ -44,7 +49,11 @@ class Tombstone:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop listening, after all peers have had time to reconnect."""
+        """Stop answering in place of the dead controller, and free its address.
+
+        This blocks until `CALLS_AGAIN_S` have passed since this object was created, so that
+        every engine and client can reconnect once and learn that the controller is gone.
+        """
         time.sleep(max(self._until_s - time.monotonic(), 0.0))
         self._is_over = True
         self._waker.wake()

@@ -27,7 +27,12 @@ from parallelz.transport.tunnel import check_ssh
 
 
 class SSHControllerOptions(LoginOptions, frozen=True):
-    """Where to log in, and how the controller is started there."""
+    """Options for running the controller on another host through SSH.
+
+    They name the host and its directory for the task history, and say how to log in and start
+    Python there. Use them with ``controller="ssh"``, as in
+    ``controller_launcher_options={"host": "login1"}``.
+    """
 
     host: Annotated[str, Option("host of the controller, as [user@]host[:port]")] = ""
     profile_dir: Annotated[
@@ -40,7 +45,12 @@ class SSHControllerOptions(LoginOptions, frozen=True):
 
 
 def profile_dir_there(options: SSHControllerOptions, here: Path) -> str:
-    """Return the directory for the history on the other host; ``~`` is its home directory."""
+    """Return the directory in which a controller on an SSH host stores its task history.
+
+    That is the option ``profile_dir``, or else `here`, the local profile directory. A path
+    below the home directory becomes ``~/...``, because the home directory may differ on that
+    host.
+    """
     if options.profile_dir:
         return options.profile_dir
     home = Path.home()

@@ -104,7 +104,13 @@ class ControllerKeeper:
         self._waking = signal_pipe(signal.SIGTERM, signal.SIGINT, SIGCHLD)
 
     def run(self) -> int:
-        """Log in, again if necessary, until the controller ends; return the exit status."""
+        """Start the controller through SSH, and block until it has ended for good.
+
+        If the connection breaks after the controller was ready, log in again with a backoff, so
+        that the cluster survives a network outage. A failure before that is final. Return 0
+        after a requested stop, and otherwise the remote exit status, or 1 if ssh itself has
+        failed.
+        """
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, STEADY_S)
         while not self._is_ending:
             started_s = time.monotonic()
@@ -156,7 +162,12 @@ class ControllerKeeper:
                 os.write(self._orders_fd, line + b"\n")
 
     def _follow(self, process: subprocess.Popen[bytes]) -> int:
-        """Send heartbeats over an SSH login and handle its answers; return its exit code."""
+        """Look after the ssh `process` of a remote controller; return its exit code.
+
+        Until it exits, send heartbeats, which tell the other host that this one is still there,
+        and handle the messages from that host. Terminate ssh if a requested stop takes too
+        long.
+        """
         sign_s = 0.0
         while process.poll() is None:
             if time.monotonic() > sign_s:
@@ -172,7 +183,12 @@ class ControllerKeeper:
         return process.returncode
 
     def _wait(self, timeout_s: float) -> None:
-        """Wait for signals and answers, and handle them."""
+        """Wait up to `timeout_s` for a signal or for output from the remote host; handle it.
+
+        That output brings the controller's connection info, or says that it is ready. After
+        SIGTERM or SIGINT, or if this process's parent is gone, ask the remote controller to
+        stop.
+        """
         watched = [self._waking] if self._answers is None else [self._waking, self._answers.fd]
         found = select.select(watched, [], [], timeout_s)[0]
         signals = os.read(self._waking, 4096) if self._waking in found else b""
@@ -223,7 +239,11 @@ class ControllerKeeper:
 
 
 def why_not_forwarded(socket_path: str) -> str:
-    """Return why a socket file does not lead to a controller, or "" if it does."""
+    """Return why ssh does not forward a local socket to the controller, or "" if it does.
+
+    This connects to `socket_path` and waits for the controller's first byte. An SSH server may
+    forbid such forwarding although the login works, and then no local client could connect.
+    """
     with new_unix_socket() as probe:
         probe.settimeout(FORWARDING_TIMEOUT_S)
         try:
@@ -252,7 +272,12 @@ def _order(args: argparse.Namespace, options: SSHControllerOptions) -> StartOrde
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Keep a controller running; return its exit status."""
+    """Run the local process that keeps a controller running on another host through SSH.
+
+    `SSHController` starts it in place of a local controller. Return the controller's exit
+    status. The cluster's files are removed after a clean exit or if the parent is gone, but
+    kept after a crash, so that the controller can be restarted.
+    """
     args = controller_parser("parallelz.launch.ssh.controller_login").parse_args(argv)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
     profile_dir = args.profile_dir

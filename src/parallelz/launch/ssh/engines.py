@@ -44,7 +44,11 @@ STOPPED_BY = SIGTSTP  # sent to the keeper, which could not catch a SIGSTOP
 
 
 class LoginOptions(msgspec.Struct, frozen=True):
-    """How to log in to a host, and what to do there first."""
+    """The options that the SSH launchers of engines and of the controller have in common.
+
+    They say how to log in (user, port, key), and how to prepare Python on the remote host
+    (interpreter, environment variables, working directory and setup commands).
+    """
 
     user: Annotated[
         str, Option("user name for hosts that name none", default_means=SSH_CONFIGURATION)
@@ -69,7 +73,12 @@ class LoginOptions(msgspec.Struct, frozen=True):
 
 
 class SSHOptions(LoginOptions, frozen=True):
-    """Where to log in, and how engines are started there."""
+    """Options for starting engines on other hosts through SSH.
+
+    They say how many engines each host may run, how to log in, and whether the engines connect
+    through an SSH tunnel. Use them with ``engines="ssh"``, as in
+    ``launcher_options={"hosts": {"node1": 4, "node2": 4}}``.
+    """
 
     hosts: Annotated[
         dict[str, int | tuple[int, list[str]]],
@@ -88,7 +97,11 @@ class SSHOptions(LoginOptions, frozen=True):
 
 
 class HostEngines(NamedTuple):
-    """An SSH host, its number of engines `n`, and the ``ipenginez`` options for it alone."""
+    """The share of one SSH host in a set of engines: `host` runs `n` of them.
+
+    It comes from an entry of the option ``hosts``, and is what one login starts. `arguments`
+    are ``ipenginez`` flags for this host alone, such as ``--labels=gpu``.
+    """
 
     host: str
     n: int
@@ -134,7 +147,12 @@ def spare_hosts(options: SSHOptions, chosen: Sequence[HostEngines]) -> list[Host
 
 
 def server_of(options: LoginOptions, host: str) -> SSHServer:
-    """Return how to log in to a host; raise ClusterError if an option is invalid."""
+    """Return the address, key and ssh arguments from which a login command is built.
+
+    `host` is ``[user@]host[:port]``. If it names no user or port, those of `options` apply.
+    Raise ClusterError if an option is invalid, so this also checks the options before any
+    login.
+    """
     if not is_user(options.user):
         raise ClusterError(f"the option user={options.user!r} is not the name of a user")
     if not 0 <= options.port <= PORT_MAX:
@@ -174,7 +192,11 @@ def remote_command(
 
 
 def _options_there(engine: EngineOptions, host: HostEngines) -> EngineOptions:
-    """Return the engine options with one host's overrides; raise ClusterError if invalid."""
+    """Return the options `engine`, overridden by the flags that the user gave for `host`.
+
+    So only the engines of one host may get ``--labels=gpu``, for example. Raise ClusterError if
+    a flag is invalid.
+    """
     parser = _HostParser(host.host, add_help=False)
     add_flags(parser, EngineOptions)
     return changed(engine, vars(parser.parse_args(host.arguments)))
@@ -218,12 +240,20 @@ def python_script(
 
 
 def in_any_shell(script: str) -> str:
-    """Wrap a POSIX shell script so that any login shell can run it."""
+    """Return a command for ssh that runs `script` with ``sh -c``.
+
+    ssh hands its command to the user's login shell, and one such as csh or fish would not
+    understand a POSIX script.
+    """
     return shlex.join(["exec", "sh", "-c", script])
 
 
 class SSHEngines(LocalEngines):
-    """A set of engines on hosts that are reached through SSH."""
+    """Starts and controls a set of engines on other hosts, for ``engines="ssh"``.
+
+    It needs no batch system, only SSH access. It runs one local process, which holds a login to
+    each host, and logs in again if one breaks. The engines stop when that process ends.
+    """
 
     name = "ssh"
     linger_s = 0.0
@@ -256,12 +286,19 @@ class SSHEngines(LocalEngines):
 
     @classmethod
     def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller must listen for other hosts."""
+        """Return whether the controller must accept connections from other hosts.
+
+        It must only with ``tunnel=False``. Otherwise the engines reach it through their SSH
+        login, so it need not open a port to the network.
+        """
         return not cls.check(launcher_options).tunnel
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return the default number of engines: as many as the hosts have room for."""
+        """Return how many engines to start if the user gives no `n`: all that fit.
+
+        That is the sum of the numbers in the option ``hosts``, so 6 for ``{"a": 4, "b": 2}``.
+        """
         return sum(host.n for host in _all_hosts(cls.check(launcher_options)))
 
     def _command(self, log_dir: str) -> list[str]:
@@ -303,7 +340,11 @@ class SSHEngines(LocalEngines):
         return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
 
     def why_silent(self) -> str:
-        """Return to which hosts a login has neither succeeded nor failed, or ""."""
+        """Return a message that names the hosts that have not answered ssh yet, or "".
+
+        Their logins have neither succeeded nor failed, so there is no error to show. The
+        message tells a user who waits for engines where the delay is.
+        """
         failed = {line.partition(": ")[0] for line in self.shortfall().splitlines()}
         silent = []
         for log in sorted(self.log.with_suffix("").glob("*.log")):

@@ -66,7 +66,12 @@ ANSWER_TIMEOUT_S = 20  # for a host that a spare one can replace, well within `e
 
 
 class Login(NamedTuple):
-    """A running ssh process and its host."""
+    """One ssh process that runs engines on a remote `host`, with the details of its start.
+
+    When the process exits, these help to report why, and to decide whether and when to log in
+    again. All logins to a host append to the file `log`, and this one's output starts at the
+    offset `log_start`. `started_s` is the monotonic time of its start.
+    """
 
     host: HostEngines
     process: subprocess.Popen[bytes]
@@ -75,7 +80,11 @@ class Login(NamedTuple):
     started_s: float
 
     def has_succeeded(self) -> bool:
-        """Return whether the login succeeded, even if it broke later."""
+        """Return whether ssh got into the host, even if the connection broke later.
+
+        The remote shell prints a marker first, and this looks for it in the log. A host that
+        was reached once is worth another login after ssh fails, whereas an unknown host is not.
+        """
         try:
             with self.log.open("rb") as file:
                 file.seek(self.log_start)
@@ -85,12 +94,22 @@ class Login(NamedTuple):
 
 
 def tunnelled(info: ConnectionInfo, path: str) -> tuple[str, ConnectionInfo]:
-    """Return the ssh option for a tunnel to the controller, and connection info for engines.
+    """Return what remote engines need to reach the controller through their SSH login.
+
+    With this reverse tunnel, they need no network route to the controller.
 
     Parameters
     ----------
+    info
+        How this host reaches the controller.
     path
         Path of the socket file on the engines' host.
+
+    Returns
+    -------
+    tuple
+        The ``-R`` option that makes ssh forward `path` to the controller, and connection info
+        that points the engines to `path`.
     """
     if info.ipc_url and info.host_id in ("", host_id()):
         # Use its socket file, which is the shortest way.
@@ -126,7 +145,12 @@ class EnginesKeeper:
         self._give_up_s = 0.0
 
     def run(self, hosts: Sequence[HostEngines], parent_pid: int | None) -> int:
-        """Start engines on these hosts, and wait for their end; return the exit status."""
+        """Start engines on `hosts` through SSH, and look after them until all have ended.
+
+        This main loop forwards signals and repeats broken logins. It stops the engines at
+        SIGTERM, or when the process `parent_pid` is gone, so that none is left behind. Return
+        0, or the exit status of the first login that has failed for good.
+        """
         reading = signal_pipe(signal.SIGTERM, SIGCHLD, STOPPED_BY, *PASSED_ON)
         self._spares = spare_hosts(self._options, hosts)
         for host in hosts:
@@ -198,7 +222,12 @@ class EnginesKeeper:
                 self._check_failure(login, code)
 
     def _check_failure(self, login: Login, code: int) -> None:
-        """Plan another login after a broken connection or a kill; report any other failure."""
+        """Decide what to do about an ssh process that has exited with the error `code`.
+
+        If the connection broke or the remote process was killed, and ``restart`` is on,
+        schedule another login after a backoff. Otherwise log the failure for the user. If this
+        login never got into the host, move its engines to spare hosts.
+        """
         name = login.host.host
         what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"
         words = last_lines(login.log, line_count=LAST_LINES_COUNT).rpartition(LOGGED_IN)[2]
@@ -243,7 +272,11 @@ class EnginesKeeper:
 
 
 def _write(process: subprocess.Popen[bytes], line: bytes) -> None:
-    """Write bytes to the stdin of an ssh process; ignore it if the process has ended."""
+    """Write bytes to the stdin of an ssh process; ignore it if the process has ended.
+
+    That is how the remote host gets its start script, the connection info, and later the
+    signals for its engines.
+    """
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError):
         process.stdin.write(line)
@@ -251,14 +284,22 @@ def _write(process: subprocess.Popen[bytes], line: bytes) -> None:
 
 
 def _close_input(process: subprocess.Popen[bytes]) -> None:
-    """Close the input of a login, which may have ended before it read everything."""
+    """Close the stdin of an ssh process, which makes the remote supervisor stop its engines.
+
+    A broken pipe is ignored, because the process may have ended before it read everything.
+    """
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError):
         process.stdin.close()
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Hold the logins until they end; return the exit status."""
+    """Run the local process that starts engines on other hosts and holds their SSH logins.
+
+    `SSHEngines` starts it for each set of engines. The hosts and login options come from an
+    environment variable, because they may hold secrets. Return the exit status when all logins
+    have ended, or 1 if the options or the connection file are unusable.
+    """
     parser = argparse.ArgumentParser(prog="parallelz.launch.ssh.engines_login")
     parser.add_argument("--file", type=Path, required=True, help="connection file of engines")
     parser.add_argument("-n", type=int, required=True, help="how many engines")

@@ -54,7 +54,11 @@ class Collector:
         self._has_skipped_breakpoint = False
 
     def read(self, child: Child) -> None:
-        """Read the results and messages that a worker has written since the last call."""
+        """Process what the forked worker `child` has written to its file since the last call.
+
+        Results are unpickled and stored under their tasks' numbers, for the map to return.
+        Failures are recorded, log records are passed on, and warnings are kept for `warn`.
+        """
         read_only: list[int] = []
         for records in child.reader.read(has_ended=child.exit is not None):
             if records.kind == MESSAGE:
@@ -70,8 +74,11 @@ class Collector:
     def _make_writable(self, tasks: list[int], *, keeps_last: bool) -> None:
         """Replace the read-only arrays in these tasks' results with copies, and empty `tasks`.
 
+        Unpickled arrays may be read-only, but the user expects to change them like the results
+        of a plain loop.
+
         With `keeps_last`, the last task stays in the list. The reader has not yet freed its
-        part of the file, so a copy now would raise the peak of memory.
+        part of the worker's file in memory, so a copy now would raise the peak of memory.
         """
         while len(tasks) > keeps_last:
             task = tasks.pop(0)
@@ -142,7 +149,11 @@ class Collector:
             self._warnings.append(text)
 
     def warn(self) -> None:
-        """Issue the warnings that workers have sent since the last call, without repeats."""
+        """Issue the workers' pending warnings in the user's program, as `CorrectnessWarning`.
+
+        They report likely mistakes, such as a task that has changed the working directory. Each
+        is issued only once in a map, however many workers have sent it.
+        """
         while self._warnings:
             warn_user(self._warnings.pop(0), CorrectnessWarning)
 
@@ -200,7 +211,11 @@ class Collector:
         return count
 
     def values(self) -> list[object]:
-        """Return the results of all items, with exceptions in place of those that failed."""
+        """Return the list that the finished map gives its caller, in the order of the items.
+
+        Chunks are flattened. Each item of a failed task has the task's exception in place of a
+        result, as ``return_exceptions=True`` asks.
+        """
         for task, failure in self.failures.items():
             errors = [failure.error] * len(self._job.items_of(task))
             self._values[task] = errors if self._job.chunksize > 1 else failure.error

@@ -41,7 +41,11 @@ class Display:
 
     @contextmanager
     def shown(self, children: Collection[Child]) -> Iterator[None]:
-        """Show the progress bar during a ``with`` block, and the remaining output after it."""
+        """Keep the map's progress bar, if it has one, on the screen during a ``with`` block.
+
+        When the block ends, even with an error, print the output that the forked workers
+        `children` have left unread, so that none is lost, and set the bar's final count.
+        """
         with ExitStack() as stack:
             call = self._job.call
             if call.progress:

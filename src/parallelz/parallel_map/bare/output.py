@@ -76,7 +76,11 @@ class TaskMarks:
         return quote([*map(last_text, self._sizes)])
 
     def flush(self) -> None:
-        """Flush the worker's stdout and stderr. Call this before the worker exits."""
+        """Flush a forked worker's stdout and stderr to the files that the program reads.
+
+        Call this before the worker exits, or buffered text would be lost. It includes the
+        streams that the worker has inherited, to which log handlers may still write.
+        """
         for stream in (sys.stdout, sys.stderr, *self._inherited):
             with contextlib.suppress(AttributeError, OSError, ValueError):
                 stream.flush()
@@ -100,7 +104,11 @@ class WorkerStream:
 
     @property
     def unfinished_lines(self) -> list[str]:
-        """The text that the running task may still extend or overwrite, such as a bar."""
+        """The lines that the worker's running task has printed but may still change.
+
+        An example is a progress bar. `read` holds these lines back, so the program takes them
+        from here to redraw them in place.
+        """
         return (self._line + self._changing.text).splitlines()
 
     def read(self, running: int, *, is_last: bool) -> Iterator[tuple[int, str, str]]:
@@ -179,7 +187,12 @@ class OutputRelay:
             self._lines.show(unfinished)
 
     def finish(self) -> None:
-        """Erase the tasks' unfinished lines, and say how much output was left out."""
+        """Tidy up the display of the workers' output at the end of a map.
+
+        Erase the lines that were being redrawn, such as the progress bars of tasks. If repeated
+        or overlong output was left out, print a note, so that the user knows that it is
+        missing.
+        """
         self.show((), ())
         if self._has_output:
             self._echo.finish()

@@ -100,7 +100,11 @@ class Child:
 
     @property
     def task(self) -> int:
-        """The number of the task that the worker has started last, or `NO_TASK`."""
+        """The number of the task that the worker has started last, or `NO_TASK` before any.
+
+        It comes from shared memory, so it can be read even after a crash. The program uses it
+        to tell which task has died with the worker, or is printing.
+        """
         return int(self.row[TASK])
 
     @property
@@ -112,9 +116,11 @@ class Child:
         return time.monotonic() - float(self.row[STARTED_S])
 
     def hear_bell(self) -> None:
-        """Drain the pipe through which the worker wakes the program.
+        """Drain the *bell*, the pipe through which the worker announces new results.
 
-        If the worker has closed its end, it is about to exit, and this end is closed, too.
+        Otherwise the pipe would stay readable, and the program's next wait would return at
+        once. If the worker has closed its end, it is about to exit, and this end is closed,
+        too.
         """
         with contextlib.suppress(BlockingIOError):
             if not os.read(self.bell.fd, 65536):
@@ -137,7 +143,11 @@ class Child:
         return self.exit is not None
 
     def signal(self, number: int) -> None:
-        """Send a signal to the worker, unless it has exited."""
+        """Send the signal `number` to the forked worker, unless it has exited.
+
+        A map that is cancelled sends SIGINT to interrupt the running task, and later SIGKILL.
+        After the exit, nothing is sent, because the pid may belong to another process.
+        """
         if self.pid and not self.reap():
             with contextlib.suppress(ProcessLookupError):
                 send_signal(self.pid, number)
@@ -151,7 +161,11 @@ class Child:
         self.signal(SIGKILL)
 
     def close(self) -> None:
-        """Kill the worker unless it has exited, and close its files."""
+        """Release a forked worker for good: kill it if it still runs, and close its files.
+
+        Those are its pipes, and the files in memory with its results and output. So read these
+        first, or they are lost.
+        """
         try:
             if self.pid and self.exit is None:
                 self.signal(SIGKILL)
@@ -163,6 +177,9 @@ class Child:
 
 def programs_of(pids: Iterable[int], owner: str, since_s: float) -> list[Process]:
     """Return the subprocesses that workers have started, even if these workers have exited.
+
+    After a crash or a cancelled map, the caller ends them, so that no program of a task keeps
+    running.
 
     Parameters
     ----------

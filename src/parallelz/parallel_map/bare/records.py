@@ -115,16 +115,23 @@ class RecordWriter:
         self._write(HEAD, 0, [head])
 
     def write_frames(self, task: int, data: bytes, frames: Sequence[Sequence[Frame]]) -> None:
-        """Append a task's large result: its pickle `data`, and its buffers `frames`.
+        """Pass a task's large result to the program, by appending it to this worker's file.
 
-        Each buffer is given as a list of pieces, which are written one after another.
+        `data` is its pickle, and `frames` are its out-of-band buffers, such as the contents of
+        arrays, which need not be copied into the pickle. Each buffer is given as a list of
+        pieces, which are written one after another.
         """
         lengths = [sum(memoryview(part).nbytes for part in parts) for parts in frames]
         table = struct.pack(f"={len(frames) + 2}Q", len(frames) + 1, len(data), *lengths)
         self._write(FRAMES, task, [table, data, *(part for parts in frames for part in parts)])
 
     def tell(self, *message: object, task: int = 0) -> None:
-        """Send the program a message: a topic such as "warning", and then its details."""
+        """Send the program a report that is not a result, and wake it to read that at once.
+
+        `message` is a topic, such as "warning", "log" or "failure", followed by its details. It
+        is pickled and appended to this worker's file. `task` is the number of the task that a
+        failure belongs to.
+        """
         self._write(MESSAGE, task, [pickle.dumps(message, 5)])
         self.wake_program()
 
@@ -182,7 +189,11 @@ class Records(NamedTuple):
 
 
 class RecordReader:
-    """Reads the results and messages of one worker, in the program.
+    """Reads, in the user's program, the results and messages that one forked worker writes.
+
+    It follows the growing file with the descriptor `file`, and frees the parts that it has
+    read, because that file is in memory. After the worker has exited, it also takes the results
+    that are left in `staging`, their shared buffer, so that a crash loses none.
 
     Attributes
     ----------

@@ -64,9 +64,11 @@ from parallelz.system.memory.gc_pause import collection_paused
 
 
 class NeedsCluster(Exception):
-    """Raised if bare forks cannot handle a map's function or items; the text says why.
+    """Raised if a map's function or items rule out workers that the program forks itself.
 
-    The caller then runs the map on a cluster.
+    Such *bare forks* start faster than a cluster, but cannot handle everything, such as items
+    that are part of the function's own data. The text says why. The caller then runs the map on
+    a cluster.
     """
 
 
@@ -198,9 +200,11 @@ class TaskData:
     # -- in a worker -----------------------------------------------------------------------
 
     def defined_function(self) -> DefinedFunction | None:
-        """Return an object that unpickles a fresh copy of the function for each task.
+        """Return an object that unpickles a fresh copy of the map's function for each task.
 
-        Return None if the tasks call the inherited function itself.
+        A worker needs it if the function carries data, such as a `partial` with a list, so that
+        one task's changes do not reach the next. Return None if the tasks call the function
+        that the fork has inherited.
         """
         if self._definition is None:
             return None

@@ -363,7 +363,11 @@ class Worker:
 
     @property
     def running_id(self) -> str:
-        """An id of the running task, made of this worker's pid and the task's number."""
+        """An id of the running task, made of this worker's pid and the task's number.
+
+        It stands in for the task id of a cluster. Code inside a task uses it as a key for what
+        belongs to that task, such as its unfinished calls to actors.
+        """
         return f"{os.getpid()}-{int(self._row[TASK])}"
 
     def after_each_task(self, function: Callable[[], object]) -> None:
@@ -393,7 +397,11 @@ class Worker:
         stop_at(frame, self._job.terminal, self._job.stack_file, self._row, self._writer)
 
     def _start_cluster(self) -> Path:
-        """Start a cluster for a task that calls ``Client()``; return its connection file."""
+        """Start a cluster for a task that calls ``Client()``; return its connection file.
+
+        This worker is a plain fork without a controller, so such a client would have nothing to
+        connect to. The cluster is stopped when the worker has run its last task.
+        """
         from parallelz.pool.own_cluster import OwnCluster
         from parallelz.settings import connection_file
 
