@@ -11,19 +11,32 @@ STREAM_LENGTH_MAX = 1024 * 1024
 
 
 def cut_mark(length: int) -> str:
-    """Return the text that replaces `length` omitted characters."""
+    """Return the text that replaces `length` omitted characters.
+
+    Only the start and the end of a task's very long output are kept. This line, such as
+    ``... 5000 characters ...``, shows the user that the middle is missing.
+    """
     return f"\n... {length} characters ...\n"
 
 
 class Published(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A pickled dictionary that a task published."""
+    """A pickled dictionary of intermediate values that a running task has published.
+
+    The client sees them in ``ar.data`` before the task finishes, for example to show progress.
+    `frames` are the large buffers of the pickle.
+    """
 
     data: bytes
     frames: list[bytes] = []
 
 
 class Outputs(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a task printed, displayed and published, and what its engine has observed."""
+    """What a task printed, displayed and published, and what its engine has observed.
+
+    It travels with the task's result, so that the client can show the user the output of a
+    remote task. The observations, such as the peak memory or a changed working directory, are
+    for reports and warnings.
+    """
 
     stdout: str = ""
     stderr: str = ""

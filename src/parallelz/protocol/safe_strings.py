@@ -17,7 +17,11 @@ _VARYING = re.compile(r"0x[0-9a-fA-F]+|\b[0-9a-f]{16}-\d+|\d+(?:\.\d+)?(?:[eE][-
 
 
 def clip(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
-    """Return a string, with a note in place of the middle if it is too long."""
+    """Return a string, with a note in place of the middle if it is too long.
+
+    So a huge error message or traceback cannot swamp a message or the user's screen.
+    `length_max` characters are kept, half from each end.
+    """
     if len(text) <= length_max:
         return text
     half = length_max // 2
@@ -25,7 +29,11 @@ def clip(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
 
 
 def text_of(error: BaseException) -> str:
-    """Return the text of an exception, even if its `__str__` fails."""
+    """Return the text of an exception, even if its `__str__` fails.
+
+    Reporting a user's error must not raise another one. If `__str__` fails, the text is a note
+    such as ``<its __str__ raised KeyError>``.
+    """
     try:
         return str(error)
     except BaseException as failure:  # noqa: BLE001 - the user's own __str__
@@ -33,7 +41,11 @@ def text_of(error: BaseException) -> str:
 
 
 def repr_of(value: object) -> str:
-    """Return the repr of an object, or the name of its type if that fails."""
+    """Return the repr of an object, or the name of its type if that fails.
+
+    Use it to show a user's object in a message, so that a broken `__repr__` cannot hide the
+    actual error or crash the engine.
+    """
     try:
         return repr(value)
     except BaseException:  # noqa: BLE001 - the user's __repr__ may raise SystemExit
@@ -41,7 +53,11 @@ def repr_of(value: object) -> str:
 
 
 def brief_repr(value: object) -> str:
-    """Return a repr that fits on one line."""
+    """Return an object's repr, cut after 60 characters, to quote it in an error message.
+
+    A large argument then cannot swamp the message. If `__repr__` fails, the name of the type
+    stands in for it.
+    """
     text = repr_of(value)
     return text if len(text) <= _BRIEF_LENGTH_MAX else f"{text[:_BRIEF_LENGTH_MAX]}..."
 
@@ -84,7 +100,11 @@ def _without_middle(text: str, length_max: int) -> str:
 
 
 def sendable_text(text: str) -> str:
-    """Return a plain str without lone surrogates, which UTF-8 cannot encode."""
+    """Return a plain str without lone surrogates, which UTF-8 cannot encode.
+
+    Messages are encoded as UTF-8, so a task that prints an undecodable file name, for example,
+    would make its message fail. Such characters become backslash escapes.
+    """
     text = str.__str__(text)  # a `__str__` may return a numpy string, which msgpack rejects
     if text.isascii():
         return text
@@ -102,6 +122,9 @@ def printable(text: str) -> str:
 
 def plain(value: object) -> str | int | float:
     """Convert a numpy number, an instance of a subclass of str, and the like to a plain value.
+
+    The result is a built-in str, int or float. Messages can encode only these exact types, and
+    users often pass others, such as ``numpy.int64(3)``.
 
     Raises
     ------

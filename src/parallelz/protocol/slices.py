@@ -59,25 +59,41 @@ RANGE_CALL = b"\x80\x03(I0\n(I%d\nt}t."
 
 
 class RangeCalls(msgspec.Struct, frozen=True, gc=False, tag=True):
-    """The calls for the numbers of a range. It behaves like the list of their pickles."""
+    """The arguments of a map over a `range`, stored as only its start, step and length.
+
+    So the client need not pickle or send each number. It behaves like the list of the pickled
+    calls, each of which is created when it is read.
+    """
 
     start: int
     step: int
     length: int
 
     def __post_init__(self) -> None:
-        """Raise ValueError for a range that is too long, or that a database cannot store."""
+        """Raise ValueError for a range that is too long, or that a database cannot store.
+
+        This also runs when a message is decoded. So a few malformed bytes cannot create a huge
+        number of tasks, or numbers that overflow in the history.
+        """
         if not (0 <= self.length <= FLAT_COUNT_MAX and self.step and fits(self.numbers)):
             raise ValueError("a slice has an invalid range")
 
     @classmethod
     def of(cls, numbers: range) -> RangeCalls:
-        """Return the calls for these numbers."""
+        """Return the compact form of a map's calls ``f(n)`` for each n in `numbers`.
+
+        Only the start, step and length are stored, so the size of the message does not grow
+        with the number of tasks.
+        """
         return cls(numbers.start, numbers.step, len(numbers))
 
     @property
     def numbers(self) -> range:
-        """The argument of each call."""
+        """The range that the map runs over: each task gets one number as its argument.
+
+        Reading the arguments from it is faster than creating and loading a pickle for each
+        call.
+        """
         return range(self.start, self.start + self.step * self.length, self.step)
 
     def __len__(self) -> int:
@@ -97,7 +113,11 @@ class RangeCalls(msgspec.Struct, frozen=True, gc=False, tag=True):
 
 
 def fits(numbers: range) -> bool:
-    """Return whether the numbers of a range are small enough for `RangeCalls`."""
+    """Return whether the numbers of a range are small enough for `RangeCalls`.
+
+    That class sends a map over a range as only its start, step and length, which the history
+    stores as 64-bit integers. A range beyond 2**62 must be sent item by item.
+    """
     return max(abs(numbers.start), abs(numbers.stop), abs(numbers.step)) <= RANGE_NUMBER_MAX
 
 
@@ -105,6 +125,9 @@ def codes_of(row: object) -> str:
     """Return the type code of each number in a tuple, such as "qd" for ``(1, 2.5)``.
 
     Return "" unless `row` is a short tuple of plain ints and floats.
+
+    Arguments or results that have codes can be packed as `Numbers`, which is faster than
+    pickling them. The codes are those of `struct`.
     """
     if type(row) is not tuple or len(row) > ROW_LENGTH_MAX:
         return ""
@@ -117,9 +140,14 @@ def dump_each(
     memo: dict[int, Any] | None = None,
     reducers: dict[type, Any] | None = None,
 ) -> list[bytes]:
-    """Pickle objects in which nothing occurs twice, faster than `pickle.dumps` would.
+    """Return a separate pickle of each object, faster than `pickle.dumps` would.
 
-    They may refer to `memo`, but add nothing to it. A large object becomes several parts.
+    This is for the many small calls or results of a map. One pickler serves all and does not
+    track repeated objects, so nothing may occur twice in an object. `memo` has objects that the
+    receiver loads beforehand, and `reducers` is pickle's dispatch table.
+
+    The objects may refer to `memo`, but add nothing to it. A large object becomes several
+    parts.
     """
     items: list[bytes] = []
     pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
@@ -147,12 +175,20 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
     shape: Shape = "result"
 
     def __post_init__(self) -> None:
-        """Raise ValueError if the bytes are not a whole number of rows."""
+        """Raise ValueError if the bytes are not a whole number of rows.
+
+        A row has the packed numbers of one task. This also runs when a message is decoded, so a
+        truncated one is rejected on arrival and not when its numbers are read.
+        """
         _check_column(self.rows, len(self.codes))
 
     @property
     def values(self) -> list[Any]:
-        """The results, or the arguments of each call."""
+        """A list with the result, or the arguments, of each task as Python numbers.
+
+        They are unpacked directly from `rows`, which is faster than going through a pickle for
+        each task. An entry is a number or a tuple, depending on `shape`.
+        """
         if self.shape == "result":
             return memoryview(self.rows).cast(self.codes).tolist()  # type: ignore[call-overload,no-any-return]
         rows = struct.iter_unpack(f"={self.codes}", self.rows)
@@ -199,17 +235,29 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
     head: bytes = b""
 
     def __post_init__(self) -> None:
-        """Raise ValueError if `bounds` is empty, or is not a whole number of positions."""
+        """Raise ValueError if `bounds` is empty, or is not a whole number of positions.
+
+        `bounds` has the 8-byte offsets at which the joined pickles are cut apart. This also
+        runs when a message is decoded, so a malformed one is rejected on arrival.
+        """
         _check_column(self.bounds or b" ")
 
     @classmethod
     def of(cls, sizes: Iterable[int], data: Buffer, head: bytes = b"") -> Pickles:
-        """Return the pickles that lie one after another in `data` and have these sizes."""
+        """Wrap a buffer of concatenated pickles, given their sizes, without copying it.
+
+        The sizes become a table of offsets, so that the pickles of many tasks travel as one
+        buffer and each can still be taken out. `head` is a common prefix that `data` omits.
+        """
         return cls(array("q", accumulate(sizes, initial=0)).tobytes(), data, head=head)
 
     @property
     def nbytes(self) -> int:
-        """The size of all items."""
+        """The total size in bytes of the joined pickles, without their common `head`.
+
+        It comes from the table of offsets. So it is known even while `data` travels separately,
+        and shows whether `data` is complete.
+        """
         bounds = memoryview(self.bounds).cast("q")
         return bounds[-1] - bounds[0]
 
@@ -256,7 +304,11 @@ class Times(msgspec.Struct, frozen=True, gc=False):
     column: bytes
 
     def __post_init__(self) -> None:
-        """Raise ValueError if the bytes are not a whole number of times."""
+        """Raise ValueError if the bytes are not a whole number of times.
+
+        Each time takes 8 bytes. This also runs when a message is decoded, so a truncated one is
+        rejected on arrival and not when its times are read.
+        """
         _check_column(self.column)
 
     def __len__(self) -> int:
@@ -291,7 +343,12 @@ def times_at(started_s: Starts, completed_s: Ends, place: int) -> tuple[float, f
 
 
 def times_in(started_s: Starts, completed_s: Ends, start: int, end: int) -> tuple[Starts, Ends]:
-    """Return the start and end times of the tasks at the indices in `range(start, end)`."""
+    """Return the start and end times of the tasks at the indices in `range(start, end)`.
+
+    This is needed to cut a message with the results of many tasks into smaller ones. The times
+    keep their compact form: if `started_s` is one number, because each task began when the one
+    before it ended, so is the returned start.
+    """
     if isinstance(started_s, list):
         return started_s[start:end], completed_s[start:end]
     return times_at(started_s, completed_s, start)[0], completed_s[start:end]
@@ -318,7 +375,11 @@ Items = list[bytes] | RangeCalls | Numbers | Pickles
 
 
 def inline_bytes(items: Items) -> int:
-    """Return how many bytes the items in a message take, each with its head."""
+    """Return how many bytes a map's calls or results take inside their message.
+
+    Senders and the history add it to the size of the frames (the buffers beside the message),
+    to limit how much data they hold. A prefix that all items share counts once for each.
+    """
     match items:
         case list():
             return sum(map(len, items))
@@ -331,7 +392,12 @@ def inline_bytes(items: Items) -> int:
 
 
 def check_frames(items: Items, frame_count: int) -> None:
-    """Raise ValueError unless the items are either in their message or in its only frame."""
+    """Raise ValueError unless the items are either in their message or in its only frame.
+
+    The items are the calls or results of many tasks, and a frame is a buffer that travels
+    beside the message. Messages check this when they are decoded, so that one with missing or
+    surplus data is rejected on arrival.
+    """
     if not isinstance(items, Pickles):
         is_valid = not frame_count
     else:
@@ -342,14 +408,23 @@ def check_frames(items: Items, frame_count: int) -> None:
 
 
 def for_message(items: Items) -> tuple[Items, Sequence[Buffer]]:
-    """Split a map's items into what a message contains and the frames sent beside it."""
+    """Split a map's items into what a message contains and the frames sent beside it.
+
+    The items are pickled calls or results. If they are in a large buffer, that becomes a frame,
+    so that it is not copied into the encoded message. The receiver undoes the split with
+    `with_frames`.
+    """
     if isinstance(items, Pickles) and type(items.data) is not bytes:
         return Pickles(items.bounds, b"", items.are_small), (items.data,)
     return items, ()
 
 
 def with_frames(items: Items, frames: Sequence[Buffer]) -> Items:
-    """Put a map's items together again from a message and the frames that came with it."""
+    """Put a map's items together again from a message and the frames that came with it.
+
+    The items are pickled calls or results. `for_message` sends a large buffer of them beside
+    the message, as a frame, so the receiver must call this before it reads any item.
+    """
     if not frames or not isinstance(items, Pickles):
         return items
     (frame,) = frames
@@ -371,7 +446,12 @@ def copied_out(items: Items) -> Items:
 
 
 def sizes_of(items: Items) -> list[int]:
-    """Return the size of each item as it travels, without reading a frame."""
+    """Return the size in bytes of each pickled call or result of a map, as it travels.
+
+    The history needs the sizes to locate each item in a stored buffer, and to record how large
+    an item was that it does not keep. A frame (a large buffer beside the message) is not read
+    for this, because a table has the sizes.
+    """
     if isinstance(items, Numbers):
         return [CELL_BYTES * len(items.codes)] * len(items)
     if isinstance(items, Pickles):
@@ -390,7 +470,10 @@ def item_of(data: bytes) -> Buffer:
 
 
 def payload_of(item: Buffer, head: bytes = b"") -> tuple[bytes, Sequence[Buffer]]:
-    """Return the data and the frames of an item that travels alone.
+    """Return one call or result of a map as the data and frames of a message of its own.
+
+    This is needed when a task is taken out of its batch. A small item (bytes) goes into the
+    message, after `head`. Any other becomes a frame, a buffer that travels beside it.
 
     Parameters
     ----------

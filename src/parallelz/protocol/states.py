@@ -73,12 +73,21 @@ def statuses_in(state: str) -> list[str]:
 
 
 def is_failure(status: str) -> bool:
-    """Return whether a task with this status has failed."""
+    """Return whether a task with this status has failed.
+
+    That covers an exception, a timeout, a lost task or engine, and a task that can never run.
+    An aborted task does not count, because the user has asked for that, so reports do not list
+    it as a failure.
+    """
     return STATES.get(status) == FAILED
 
 
 def by_state(counts: Mapping[str, int]) -> Counter[str]:
-    """Convert numbers of tasks by status to numbers by state."""
+    """Convert numbers of tasks by internal status to numbers by the state that users see.
+
+    For example, ``{"ok": 5, "error": 1, "timeout": 2}`` becomes 5 "done" and 3 "failed". So all
+    progress displays count in the same way.
+    """
     found: Counter[str] = Counter()
     for status, count in counts.items():
         found[state_of(status)] += count
@@ -104,12 +113,20 @@ def step_text(line: StoryLine) -> str:
 
 
 def call_name(function: str, label: str) -> str:
-    """Return how lists name tasks: by their function, and their label if they have one."""
+    """Return the name that users see for a task: its function, and its label if it has one.
+
+    An example is ``fit 'north'``. `top`, overviews and explanations all use it, so that a task
+    has the same name everywhere.
+    """
     return f"{function} {label!r}" if label else function
 
 
 class TaskCounts(NamedTuple):
-    """How many tasks are in each state. The fields are the names of the states."""
+    """How many tasks are in each state. The fields are the names of the states.
+
+    These are the totals of a cluster that status displays show. A *waiting* task needs other
+    tasks or its next retry, whereas a *queued* one only needs an engine.
+    """
 
     running: int
     queued: int
@@ -120,7 +137,12 @@ class TaskCounts(NamedTuple):
 
 
 def task_counts(overview: Overview) -> TaskCounts:
-    """Count the tasks of a cluster; finished ones since its controller started."""
+    """Return how many tasks of a cluster are running, queued, done and so on, for display.
+
+    `overview` is the controller's summary of its state. A task counts as queued whether it
+    waits at the controller or at an engine. Finished tasks are counted since the controller
+    started.
+    """
     running = sum(bool(engine.task) for engine in overview.engines)
     placed = sum(engine.placed_count for engine in overview.engines)
     ended = by_state(overview.ended_counts)
@@ -131,7 +153,12 @@ def task_counts(overview: Overview) -> TaskCounts:
 
 
 def queued_at(engine: EngineLoad) -> int:
-    """Return how many tasks are queued for this particular engine."""
+    """Return how many tasks are queued for this particular engine.
+
+    These are the tasks that were sent to it, apart from the running one, and the direct tasks
+    that the controller still holds for it. `top` and the dashboard show this number as the
+    engine's backlog.
+    """
     return engine.placed_count - bool(engine.task) + engine.direct_count
 
 
@@ -159,13 +186,21 @@ def cause_of(function: str, error: str, message: str) -> Cause:
 
 
 def cause_in(record: Mapping[str, object]) -> Cause:
-    """Return the cause of a failure from its record in the history."""
+    """Return the key by which a failed task is grouped, given its record in the history.
+
+    The key is the function, the class of the exception (or else the status), and the message
+    without numbers and file names. So reports can show a thousand similar failures once.
+    """
     error = record["ename"] or record["status"]
     return cause_of(str(record["name"] or "?"), str(error), str(record["evalue"] or ""))
 
 
 def group_failures(failures: Iterable[T], cause: Callable[[T], Cause]) -> dict[Cause, list[T]]:
-    """Group failures of any type, the largest group first. Each group keeps their order."""
+    """Group failed tasks by their cause, so that a report shows each kind of failure once.
+
+    `cause` returns the key of a failure, which may be of any type. The largest group comes
+    first, and each group keeps the order of its failures.
+    """
     groups: dict[Cause, list[T]] = {}
     for failure in failures:
         groups.setdefault(cause(failure), []).append(failure)
@@ -173,7 +208,11 @@ def group_failures(failures: Iterable[T], cause: Callable[[T], Cause]) -> dict[C
 
 
 def directory_warning(function: str, engine_id: int, directory: str) -> str:
-    """Return the warning about a task that has left its engine in another directory."""
+    """Return the warning about a task that has changed its engine's working directory.
+
+    The change outlasts the task, so relative paths in later tasks there would silently mean
+    other files. The text names the task's `function` and tells the user how to avoid that.
+    """
     return (
         f"{function} has changed the working directory of engine {engine_id} to {directory}, so"
         " later tasks start there. Instead, use `with contextlib.chdir(path):` or"
@@ -182,7 +221,11 @@ def directory_warning(function: str, engine_id: int, directory: str) -> str:
 
 
 def skipped_breakpoint(place: str) -> str:
-    """Return the line about a breakpoint in a map at which nobody can answer."""
+    """Return the notice that a task's ``breakpoint()`` at `place` was skipped.
+
+    Without a terminal or notebook, nobody can type into the debugger, so the map goes on
+    instead of hanging. The text tells the user how to run the map in order to debug it.
+    """
     return (
         f"The breakpoint in {place} was skipped, and so are all others. To debug, run the map"
         " at a terminal or in a notebook, in the main thread.\n"

@@ -27,22 +27,38 @@ _NAME = re.compile(f"[A-Za-z0-9_-]{{1,{NAME_LENGTH_MAX}}}")
 
 
 def is_tag(key: str) -> bool:
-    """Return whether a key in a query names a tag, as ``tags.seed`` does."""
+    """Return whether a key in a query names a tag, as ``tags.seed`` does.
+
+    Tags are the user's key-value pairs on tasks. A query of the history must look them up in a
+    task's JSON, whereas other keys, such as ``status``, are fixed fields.
+    """
     return key.startswith(PREFIX)
 
 
 def name_of(key: str) -> str:
-    """Return the name of the tag that a key of a query means."""
+    """Return the tag's name in a key of a history query: "seed" for ``tags.seed``.
+
+    Tags are the user's key-value pairs on tasks. The prefix only distinguishes them from the
+    fixed fields in a query, and they are stored without it.
+    """
     return key.removeprefix(PREFIX)
 
 
 def is_name(name: object) -> bool:
-    """Whether a tag can have this name."""
+    """Return whether this is a valid name for a tag, a user's key-value pair on a task.
+
+    A name has 1 to 100 ASCII letters, digits, underscores or hyphens, so that every database
+    can use it in a query without escaping.
+    """
     return isinstance(name, str) and _NAME.fullmatch(name) is not None
 
 
 def is_value(value: object) -> TypeGuard[TagValue]:
-    """Whether a tag can have this value."""
+    """Return whether this is a valid value for a tag, a user's key-value pair on a task.
+
+    Only values that all history databases store and compare alike are allowed: strings of up to
+    1000 characters, finite floats, and integers up to 2**53, but no booleans.
+    """
     if isinstance(value, str):
         return len(value) <= TAG_LENGTH_MAX and is_plain(value)
     if isinstance(value, float):
@@ -51,12 +67,20 @@ def is_value(value: object) -> TypeGuard[TagValue]:
 
 
 def is_plain(text: str) -> bool:
-    """Whether every database can hold and compare a string."""
+    """Return whether every history database can hold and compare this string.
+
+    It must have no NUL character and no lone surrogate, because SQLite would cut it off or
+    reject it. Values of tags and of queries are checked with this.
+    """
     # SQLite cannot take the one as a parameter, and ends a string inside JSON at the other.
     return not any("\ud800" <= char <= "\udfff" or char == "\0" for char in text)
 
 
 def packed(tags: Mapping[str, TagValue]) -> bytes | None:
-    """Return the valid ones among these tags as JSON; None if there are none."""
+    """Return a task's tags (the user's key-value pairs) as JSON, to store in the history.
+
+    Tags with an invalid name or value are left out, so that they cannot make the database
+    reject the record. Return None if no tag remains.
+    """
     kept = {name: value for name, value in tags.items() if is_name(name) and is_value(value)}
     return msgspec.json.encode(kept) if kept else None

@@ -21,7 +21,12 @@ Obstacle = Literal["unreachable", "missing", "full"]
 
 
 class KeepResults(Message, frozen=True):
-    """Controller to engine: leave large results of these tasks on your host."""
+    """Controller to engine: leave large results of these tasks on your host.
+
+    The engine then reports only a reference to each, so data that later tasks need does not
+    travel through the controller and back. The tasks are `count` consecutive ones from
+    `first_number` on.
+    """
 
     session_id: SessionId
     first_number: int
@@ -31,7 +36,11 @@ class KeepResults(Message, frozen=True):
 
 
 class RoomWanted(Message, frozen=True):
-    """Engine to controller, repeatedly: this result does not fit. Answered by `KeepResults`."""
+    """Engine to controller, repeatedly: my host has no room for this large result.
+
+    The result must stay on the host, so the engine waits while the controller tries to free
+    `nbytes` there. Answered by `KeepResults`, which says if that is hopeless.
+    """
 
     session_id: SessionId
     number: int
@@ -39,14 +48,24 @@ class RoomWanted(Message, frozen=True):
 
 
 class CopyLost(Message, frozen=True):
-    """Depot or engine to controller: the file of this value on my host cannot be read."""
+    """Depot or engine to controller: the file of this value on my host cannot be read.
+
+    A value is a large argument or result that is kept on hosts, and a depot is the process that
+    serves them. The controller then stops counting on this copy, and must use another or treat
+    the value as lost.
+    """
 
     key: str
     cause: str
 
 
 class DepotOpened(Message, frozen=True):
-    """Depot to controller, after each `Welcome`: I am reachable here, and have these values."""
+    """Depot to controller, after each `Welcome`: I am reachable here, and have these values.
+
+    A depot is the process that serves the large arguments and results (values) on one host.
+    From this message, even a restarted controller learns where they are, and from which `url`
+    other hosts can fetch them.
+    """
 
     depot_id: str
     url: str  # where other depots can reach it; "": nowhere
@@ -54,24 +73,42 @@ class DepotOpened(Message, frozen=True):
 
 
 class HoldValues(Message, frozen=True):
-    """Depot or client to controller: I have complete copies of these values."""
+    """Depot or client to controller: I have complete copies of these values.
+
+    Values are large arguments or results, and a depot is the process that serves those of one
+    host. The controller tracks who has each, to choose a source when another host needs it.
+    """
 
     values: dict[str, int]  # their sizes, by key
 
 
 class DepotMeasured(Message, frozen=True):
-    """Depot to controller: how many bytes it holds on disk, and may hold in memory."""
+    """Depot to controller: how many bytes it holds on disk, and may hold in memory.
+
+    A depot is the process that serves the large arguments and results on one host. It sends
+    this when a number changes, so that the controller can tell when the host is getting full.
+    """
 
     spilled_bytes: int
     memory_bytes_max: int
 
 
 class DepotLeaving(Message, frozen=True):
-    """Depot to controller: my host is leaving, so move my values. Answered by `StopEngine`."""
+    """Depot to controller: my host is leaving, so move my values. Answered by `StopEngine`.
+
+    A depot is the process that serves the large arguments and results (values) on one host. It
+    keeps running until the answer comes, so that values of which it has the only copy are not
+    lost.
+    """
 
 
 class FetchValue(Message, frozen=True):
-    """Controller to depot or client: get a value, or the rest of it, from this source."""
+    """Controller to depot or client: get a value, or the rest of it, from this source.
+
+    A value is a large argument or result, and a depot is the process that holds those of one
+    host. This order brings a value to where a task or the user needs it. The receiver asks
+    `url` for pieces with `ReadPiece`, and reports with `FetchEnded`.
+    """
 
     key: str
     nbytes: int
@@ -81,7 +118,12 @@ class FetchValue(Message, frozen=True):
 
 
 class FetchEnded(Message, frozen=True):
-    """Depot or client to controller: the value has arrived, or why it has not."""
+    """Depot or client to controller: the value has arrived, or why it has not.
+
+    This answers `FetchValue`, the order to copy a large argument or result from another host.
+    The controller can then start the tasks that wait for it, or react to the `obstacle`, such
+    as by naming another source.
+    """
 
     key: str
     number: int
@@ -91,13 +133,22 @@ class FetchEnded(Message, frozen=True):
 
 
 class DropValues(Message, frozen=True):
-    """Controller to depot: delete these values, and stop fetching them."""
+    """Controller to depot: delete these values, and stop fetching them.
+
+    A depot is the process that serves the large arguments and results (values) on one host.
+    This frees their memory or disk space when they are not needed there any more.
+    """
 
     keys: list[str]
 
 
 class ReadPiece(Message, frozen=True):
-    """Reader to source, perhaps through the controller: send this piece of a value."""
+    """Reader to source, perhaps through the controller: send this piece of a value.
+
+    A large argument or result moves between hosts in pieces, which the reader requests a few at
+    a time by their `offset`. So a transfer needs little memory on the way, and can resume after
+    a break. Answered by `Piece`.
+    """
 
     key: str
     offset: int
@@ -106,12 +157,22 @@ class ReadPiece(Message, frozen=True):
 
     @property
     def parts(self) -> tuple[str, int, int, str]:
-        """The key, offset, order number and reader of this request, as a tuple."""
+        """The key, offset, order number and reader of this request, as a tuple.
+
+        The source unpacks it to answer with a `Piece`. `key` names the large value, `offset` is
+        the first byte wanted, `number` identifies the `FetchValue` behind the request, and
+        `reader` says who asks if the controller has forwarded it.
+        """
         return self.key, self.offset, self.number, self.reader
 
 
 class Piece(Message, frozen=True):
-    """Source to reader: a piece of a value. Without data, it only shows a sign of life."""
+    """Source to reader: the bytes at `offset` of a large value, in answer to `ReadPiece`.
+
+    Large arguments and results move between hosts in such pieces. One without data says that
+    the source lacks the value (`is_missing`), or is only a sign of life, so that a waiting
+    reader does not give up.
+    """
 
     key: str
     offset: int
@@ -122,7 +183,11 @@ class Piece(Message, frozen=True):
 
 
 class CopyResult(Message, frozen=True):
-    """Client to controller: I want a copy of this result. Answered by `FetchValue`."""
+    """Client to controller: I want a copy of this result. Answered by `FetchValue`.
+
+    A large result may stay on the host that has computed it, until the user asks for it. The
+    answer tells the client from where to download it.
+    """
 
     task_id: TaskId
     key: str
@@ -130,7 +195,12 @@ class CopyResult(Message, frozen=True):
 
 
 class ResultLost(Message, frozen=True):
-    """Controller to client: there is no copy of this result any more."""
+    """Controller to client: there is no copy of this result any more.
+
+    A large result had stayed on an engine's host, and that host or its file is gone. So the
+    client can raise an error with `cause` when the user asks for the result, instead of
+    waiting.
+    """
 
     task_id: TaskId
     cause: str  # such as "was lost with the host n2"
@@ -162,6 +232,10 @@ class ReleaseResults(Message, frozen=True):
 class Download:
     """Tracks which pieces of a large value have been requested, and which have arrived.
 
+    The receiving process uses it to copy a large argument or result from another host, a few
+    pieces at a time, and to resume from another source after a break. It does no I/O and holds
+    no data.
+
     Attributes
     ----------
     order
@@ -176,21 +250,37 @@ class Download:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all pieces have arrived."""
+        """Whether all bytes of the large value have arrived.
+
+        The receiver can then stop requesting pieces, use the value and report it to the
+        controller.
+        """
         return self.received_bytes >= self.order.nbytes
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a piece that was requested has not arrived yet."""
+        """Whether a piece that was requested has not arrived yet.
+
+        Only then does silence of the source mean that it may be unreachable, so only then may
+        its timeout run.
+        """
         return self._asked_bytes > self.received_bytes
 
     def redirect(self, order: FetchValue) -> None:
-        """Continue from the source in a new `order`; missing pieces are requested again."""
+        """Continue from the source in a new `order`; missing pieces are requested again.
+
+        The controller sends such an order if the earlier source has failed, for example. The
+        bytes that have arrived are kept, so a large transfer does not start over.
+        """
         self.order = order
         self._asked_bytes = self.received_bytes
 
     def questions(self, window_count: int = WINDOW_COUNT) -> list[ReadPiece]:
-        """Return the requests for pieces to send now; at most `window_count` may be open."""
+        """Return the requests for pieces to send now; at most `window_count` may be open.
+
+        The returned requests count as sent. Call this again whenever a piece has arrived: the
+        window keeps the network busy, and limits how much of a large value is in transit.
+        """
         start = max(self._asked_bytes, self.received_bytes)
         end = min(self.received_bytes + window_count * PIECE_BYTES, self.order.nbytes)
         offsets = range(start, end, PIECE_BYTES)
@@ -198,12 +288,20 @@ class Download:
         return [ReadPiece(self.order.key, offset, self.order.number) for offset in offsets]
 
     def is_denied(self, piece: Piece) -> bool:
-        """Return whether a piece shows that its source lacks the value, or the end of it."""
+        """Return whether a piece shows that its source lacks the value, or the end of it.
+
+        The piece is then marked as missing, or is shorter than it must be. Asking this source
+        again is useless, so the caller needs another source for the download.
+        """
         is_short = 0 < len(piece.data) < piece_bytes(self.order.nbytes, piece.offset)
         return piece.is_missing or is_short
 
     def accept(self, piece: Piece) -> bool:
-        """Count a piece if it is the next one; return whether the caller must store it."""
+        """Count a piece if it is the next one; return whether the caller must store it.
+
+        Duplicates, pieces out of order and pieces of the wrong size give False. They can arrive
+        after a change of the source, and would corrupt the downloaded value.
+        """
         nbytes = piece_bytes(self.order.nbytes, self.received_bytes)
         if piece.offset != self.received_bytes or not 0 < len(piece.data) == nbytes:
             return False
@@ -212,7 +310,11 @@ class Download:
 
 
 def piece_bytes(value_bytes: int, offset: int) -> int:
-    """Return the size of the piece at an offset; 0 if the value has none there."""
+    """Return the size of the piece at `offset` of a value that has `value_bytes` bytes.
+
+    Large values move between hosts in pieces of `PIECE_BYTES`, and only the last is shorter. So
+    a reader can recognize a truncated piece. Return 0 if the offset is outside the value.
+    """
     return min(PIECE_BYTES, value_bytes - offset) if 0 <= offset < value_bytes else 0
 
 

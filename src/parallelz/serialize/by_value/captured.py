@@ -40,13 +40,22 @@ class Survey:
         self.is_complete = True
 
     def code_in(self, data: object) -> list[object]:
-        """Read an object; return the new functions and classes in it that go by value."""
+        """Pickle `data` on trial; return the functions and classes in it that go by value.
+
+        These are the ones that a receiver cannot import. The pickler does not enter them, so
+        the caller can follow them to further data. Those that this survey has met before are
+        left out.
+        """
         count = len(self._pickler.outside)
         self.is_complete &= has_dumped(self._pickler, data)
         return self._pickler.outside[count:]
 
     def members(self) -> Members:
-        """Return the mutable objects in everything that was read, by their ids."""
+        """Return the mutable objects in everything that was read, by their ids.
+
+        If two surveys have one in common, such as a list, their data must be pickled together.
+        Otherwise it would arrive as two separate copies.
+        """
         return members_in(objects_read_by(self._pickler))
 
 
@@ -54,6 +63,9 @@ def members_of(root: object, *, is_carried: bool = False) -> Members:
     """Return the mutable objects that a value or function refers to, by their ids.
 
     With `is_carried`, those that it reaches only through globals or classes are left out.
+
+    Comparing two such results shows whether a function and its arguments share an object, such
+    as a list. Separate pickles would turn that into two copies.
     """
     survey = Survey()
     for _ in walk(root, survey.code_in, is_carried=is_carried):
@@ -62,7 +74,12 @@ def members_of(root: object, *, is_carried: bool = False) -> Members:
 
 
 def globals_read_by(root: object) -> dict[str, object]:
-    """Return, by name, the globals read by the shipped functions that `root` leads to."""
+    """Return, by name, the globals that a function and the helpers sent with it read.
+
+    `root` is a function, a class or a tuple of them. Only functions that are pickled by value
+    count, because their globals must travel with them. Callers check these values for their
+    size, for changes, or for objects shared with arguments.
+    """
     return {
         name: each.__globals__.get(name)
         for each in walk(root)
@@ -75,6 +92,9 @@ def data_carried_by(function: object) -> list[object]:
     """Return the mutable data in a callable's closure, defaults, bound arguments or self.
 
     Only the outermost objects are listed, such as a list but not its items.
+
+    An example is the list in ``partial(f, [1, 2])``. Unlike globals, such data is copied for
+    each task, so that no task sees the changes of another.
     """
     found: list[object] = []
     for _ in walk(function, lambda data: found.append(data) or (), is_carried=True):  # type: ignore[func-returns-value]
@@ -83,7 +103,10 @@ def data_carried_by(function: object) -> list[object]:
 
 
 def may_change(carried: object) -> bool:
-    """Return whether a call may mutate the objects that this callable carries.
+    """Return whether a call may mutate the closure, defaults, bound arguments or self.
+
+    If so, each task needs a fresh copy of the callable `carried`, or it would see the changes
+    of earlier tasks on its worker.
 
     The results of `functools.cache` and the machine code of numba do not count, because they
     exist to be reused. Nor do classes, which are the same for all tasks.

@@ -107,6 +107,9 @@ class ClassCache:
 
         `class_ids` are the `id` values of the classes. Only classes whose methods read mutable
         globals of the script count.
+
+        Data that contains such an object must be in one pickle with the class, or the receiver
+        would get two separate copies of it.
         """
         found = filter(None, map(self._kept.get, class_ids))
         return set[int]().union(
@@ -114,7 +117,11 @@ class ClassCache:
         )
 
     def has_objects_in(self, items: Iterable[object]) -> bool:
-        """Return whether any item is an object of a class that was pickled here."""
+        """Return whether any item is an instance of a class in this cache.
+
+        The receiver cannot import such a class. So for these arguments, the caller can skip the
+        attempt with plain pickle, and use the by-value pickler at once.
+        """
         return not self._kept.keys().isdisjoint(map(id, map(type, items)))
 
     def _pickled(self, kind: type) -> _Kept | None:
@@ -143,7 +150,12 @@ _arrived: LRU[str, _Arrived] = LRU(KEPT_COUNT_MAX)  # by the ids of the classes
 
 @dataclass
 class BroughtClass:
-    """A pickled class that came with a function, for the arguments of its calls."""
+    """Holds the pickle of a class that came with a function, for the arguments of its calls.
+
+    The class is sent once, and each call names it only by a digest. This wrapper exists because
+    bytes cannot be referenced weakly: the class stays registered only while someone keeps the
+    wrapper.
+    """
 
     data: bytes
 
@@ -171,6 +183,10 @@ def brought(digest: Digest) -> bytes:
 
 def head_of(classes: Classes) -> bytes:
     """Return a pickle prefix that loads these classes for the rest of the pickle.
+
+    The calls of a map share this prefix, so the user's classes are sent once and not with each
+    call. Loading it registers their pickles with `bring`, and the arguments name them by
+    digest.
 
     It leaves them at the bottom of pickle's stack, and adds nothing to its memo.
     """
@@ -226,7 +242,11 @@ def prefix_of(pickles: Iterable[bytes]) -> bytes:
 
 
 def prefix_in(data: bytes) -> bytes:
-    """Return the start of a pickle that preloads its classes, or b"" if it has none."""
+    """Return the start of a pickle that preloads its classes, or b"" if it has none.
+
+    Such a prefix comes from `prefix_of`, and records its own length. Many items of a map have
+    the same one, so a receiver can split it off and load the classes only once.
+    """
     if not data.startswith(_START):
         return b""
     return data[: int.from_bytes(data[len(_START) : len(_START) + 4], "little")]

@@ -77,7 +77,11 @@ def is_of_this_process(kind: Class) -> bool:
 
 
 def introduce(kinds: Iterable[Class]) -> None:
-    """Give classes their ids before a fork, so that both processes know them as the same."""
+    """Give classes their ids before a fork, so that both processes know them as the same.
+
+    When the fork later returns an instance of such a class, the program then finds its own
+    class by that id. Otherwise it would create a duplicate, and `isinstance` would fail.
+    """
     for kind in kinds:
         tracker_id = _ids[kind] = internals.tracker_id_of(kind)
         _by_id[tracker_id] = kind
@@ -99,6 +103,9 @@ def inherit(kinds: Iterable[Class]) -> None:
 class _Versioned(NamedTuple):
     """The state in which a class was last sent, and the version that this state has got.
 
+    While the class still matches `ids` and `digest`, it is sent with the same version.
+    Receivers then leave its attributes alone, and so keep what tasks have set in them.
+
     It keeps no attributes alive, because they may be large.
     """
 
@@ -117,13 +124,22 @@ reset_count = 0
 
 
 def reset(kind: Class) -> None:
-    """Make receivers forget all that tasks have changed in a class, when it is next sent."""
+    """Make receivers forget all that tasks have changed in a class, when it is next sent.
+
+    Normally, an engine keeps such changes, as to a counter in a class attribute. That is wrong
+    once the user has redefined the function that made them, because the results of its old code
+    would remain.
+    """
     global reset_count
     _resets[kind] = reset_count = reset_count + 1
 
 
 def _ids_in(kind: Class) -> tuple[object, ...]:
-    """Return the ids of a class's attributes and bases, without the caches of Python itself."""
+    """Return the ids of a class's attributes and bases, without the caches of Python itself.
+
+    Comparing two results shows whether the program has assigned an attribute, even to an equal
+    value, which a digest would miss. Receivers must then update their copy of the class.
+    """
     caches = ("_abc_", "__slotnames__")
     attributes = vars(kind).items()
     named = [(name, id(value)) for name, value in attributes if not name.startswith(caches)]
@@ -194,6 +210,9 @@ def _make(tracker_id: str, make: Callable[..., Class], made_of: tuple[object, ..
     """Return the class with this id; if it is new here, create it as ``make(*made_of)``.
 
     A new class has no attributes yet.
+
+    Unpickling calls this for a class that was sent by value. cloudpickle would create an empty
+    duplicate each time, which a base class that registers its subclasses might keep.
     """
     kind = _by_id.get(tracker_id)
     if kind is None:

@@ -66,7 +66,11 @@ class Group(NamedTuple):
     lengths: list[int]  # of containers, between which an item may move
 
     def is_unchanged(self) -> bool:
-        """Return whether these objects still hold the very same items and attributes."""
+        """Return whether these objects still hold the very same items and attributes.
+
+        They are compared by identity with the record from when the group was made. That is much
+        faster than pickling them again to find out whether an earlier pickle is still valid.
+        """
         objects, parts, lengths = self
         try:
             for read, before in parts.items():
@@ -129,7 +133,12 @@ class Contents:
         self._others.clear()
 
     def _add(self, kind: type, objects: list[Any]) -> list[list[object]]:
-        """Record those of the objects that are new, and return their items and attributes."""
+        """Record those of the objects that are new, and return their items and attributes.
+
+        This is one step of the search through a value. `objects` all have the class `kind`, and
+        the returned lists are searched next. Code, arrays and objects with their own pickling
+        rules are only listed, so they give [].
+        """
         if kind is tuple and self._skips_rows(objects):
             return []
         if readers := _readers_of(objects[0]):
@@ -170,7 +179,12 @@ class Contents:
         return True
 
     def _new(self, objects: list[object], *, is_member: bool = False) -> list[object]:
-        """Mark objects as seen; return the new ones, each once."""
+        """Mark objects as seen, and return those that the search has not met before.
+
+        So shared objects and cycles are searched only once. `is_member` says that they are
+        mutable, and belong in `members`. If such an object occurs twice, `is_tree` becomes
+        False.
+        """
         seen = self.members if is_member else self._others
         count = len(seen)
         seen.update(zip(map(id, objects), objects, strict=True))
@@ -181,37 +195,61 @@ class Contents:
 
 
 class ContentsCache:
-    """Remembers the `Contents` of each value, so discard it once a value has changed."""
+    """Caches the inventory of the objects inside each value, by the value's id.
+
+    Hashing a large value and comparing it then need only one search through it. The cache does
+    not notice changes, so discard it once a value may have changed.
+    """
 
     def __init__(self) -> None:
         self._known: dict[int, Contents] = {}
 
     def of(self, value: object) -> Contents:
-        """Return an inventory of the objects inside a value, which is searched only once."""
+        """Return an inventory of the objects inside a value, which is searched only once.
+
+        The inventory lists its mutable objects, code and arrays. Later calls for the same
+        object return the cached one, because searching a large value is slow.
+        """
         if id(value) not in self._known:
             self._known[id(value)] = Contents(value)
         return self._known[id(value)]
 
 
 def are_same(now: list[object], before: list[object]) -> bool:
-    """Return whether two lists have the same objects in the same order."""
+    """Return whether two lists have the same objects in the same order.
+
+    It compares by identity, to notice whether an item was replaced since `before` was recorded.
+    ``==`` would run the user's code, fail for arrays, and miss an equal replacement.
+    """
     return len(now) == len(before) and all(map(operator.is_, now, before))
 
 
 def is_code_by_value(obj: object) -> bool:
-    """Return whether an object is a function or class that the receiver cannot import."""
+    """Return whether an object is a function or class that the receiver cannot import.
+
+    Examples are a lambda, or a class of the user's script. Its code must be pickled and sent,
+    whereas the name is enough for any other.
+    """
     return issubclass(type(obj), CODE) and hasattr(obj, "__module__") and is_sent_by_value(obj)
 
 
 def atoms() -> frozenset[type]:
-    """Return the types whose objects never change, and contain no code or mutable object."""
+    """Return the types whose objects never change, and contain no code or mutable object.
+
+    Examples are int, str and `Decimal`. A search for mutable objects or code in a value can
+    skip them.
+    """
     numbers = () if array_type() is None else number_types()
     others = {*numbers, *filter(None, starmap(imported_class, _CONSTANTS))}
     return cast("frozenset[type]", ATOMS | others.difference(serializers))
 
 
 def _by_class(level: list[list[object]], skipped: frozenset[type]) -> dict[type, list[object]]:
-    """Sort the objects in some lists by their classes, and keep their order."""
+    """Group the objects in the lists of `level` by their classes, and keep their order.
+
+    Objects of the `skipped` classes are left out. The search through a value can then read all
+    objects of one class at once, without a slow Python loop over them.
+    """
     found: dict[type, list[object]] = defaultdict(list)
     for objects in level:
         present, wanted = set(map(type, objects)), objects
@@ -272,6 +310,9 @@ def _readers_of(sample: object) -> list[Reader]:
     """Return functions that list the items and attributes of objects of `sample`'s class.
 
     Return [] unless it is a built-in container, or a class that pickle's default rule covers.
+
+    With them, `Contents` looks inside many objects at once without pickling them. Objects
+    without readers are opaque: only a pickler can tell what is in them.
     """
     kind = type(sample)
     if kind in _READERS and kind not in serializers and kind not in copyreg.dispatch_table:
@@ -287,7 +328,12 @@ def _readers_of(sample: object) -> list[Reader]:
 
 
 def is_plain_instance(sample: object) -> bool:
-    """Return whether all objects of this one's class are pickled by pickle's default rule."""
+    """Return whether all objects of this one's class are pickled by pickle's default rule.
+
+    Their pickle then has only the class, items and attributes, with no hook such as
+    `__reduce__` or `__getstate__`. So they can be searched and checked for changes by reading
+    these directly, which is faster than pickling.
+    """
     kind: Any = type(sample)
     if _has_own_rule(kind):
         return False
@@ -315,7 +361,12 @@ def is_plain_instance(sample: object) -> bool:
 
 
 def _has_own_rule(kind: type) -> bool:
-    """Return whether our picklers or cloudpickle may treat a class specially."""
+    """Return whether our picklers or cloudpickle may treat a class specially.
+
+    That is so for a class with a registered reducer, one of the standard library, a typing
+    construct, or a handle such as a lock. The attributes of its objects then do not show what
+    their pickle contains, so they must not be read as ordinary instances.
+    """
     return (
         kind in reducers(is_bare=True)
         or str(kind.__module__).partition(".")[0] in _WITH_OWN_RULES

@@ -53,6 +53,9 @@ class Reading(NamedTuple):
 def read(value: object, contents_of: Callable[[object], Contents] = Contents) -> Reading:
     """Hash any object, and list the mutable objects and the by-value code in it.
 
+    The digest shows whether a value has changed, such as since workers were forked, and so must
+    be sent again. By-value code is the functions and classes that a receiver cannot import.
+
     Of functions, classes and objects that cannot be pickled, only the identity enters the
     digest. Pass a cache's method as `contents_of` to avoid searching the object twice.
     """
@@ -81,7 +84,11 @@ def digest_of_contents(contents: Contents) -> tuple[Digest, _Pickler]:
 
 
 def digest_of_bytes(data: bytes) -> Digest:
-    """Return the digest of a state that consists of bytes already."""
+    """Return a hash of these bytes, without pickling them first.
+
+    Comparing it with an earlier one shows whether a state has changed, such as that of an array
+    or a random generator, without keeping a copy of that state.
+    """
     hasher = Hasher()
     hasher.write(data)
     return hasher.digest()
@@ -89,6 +96,9 @@ def digest_of_bytes(data: bytes) -> Digest:
 
 class Hasher:
     """A file for a pickler that hashes what is written, instead of keeping it.
+
+    So a large value can be compared with an earlier state of it without the memory for its
+    pickle.
 
     Set `bytes_left` to stop a pickle that grows too long. Out-of-band buffers do not count for
     that limit.
@@ -101,25 +111,43 @@ class Hasher:
         self.bytes_left = math.inf
 
     def write(self, data: bytes) -> None:
-        """Add a piece of the pickle; raise OverflowError if that exceeds `bytes_left`."""
+        """Add a piece of the pickle to the hash; a pickler calls this as it would for a file.
+
+        Raise OverflowError once more than `bytes_left` were written. That stops a pickle
+        without a memo if it grows too long, so that the caller can try again with one.
+        """
         self.bytes_left -= len(data)
         if self.bytes_left < 0:
             raise OverflowError
         self._hash.update(data)
 
     def add_buffer(self, buffer: pickle.PickleBuffer) -> None:
-        """Add a buffer with its length, which the pickle lacks."""
+        """Add an out-of-band buffer, such as the memory of an array, to the hash.
+
+        This is the pickler's `buffer_callback`. The length is hashed, too, because the pickle
+        lacks it: otherwise, the same bytes split differently between buffers would give the
+        same digest.
+        """
         data = buffer.raw()
         self._hash.update(data.nbytes.to_bytes(8))
         self._hash.update(data)
 
     def digest(self) -> Digest:
-        """Return the digest of everything so far."""
+        """Return the hash of all pickled bytes and buffers that were added so far.
+
+        It stands for the state of the pickled value: if a later digest differs, the value has
+        changed.
+        """
         return Digest(self._hash.digest())
 
 
 class _Pickler(pickle.Pickler):
-    """Pickles any object into a hasher; `code` lists the by-value functions and classes."""
+    """Pickles any object into a hasher, only to notice whether the object has changed.
+
+    The pickle could never be loaded: functions, classes, modules and unpicklable objects enter
+    only by their ids. `code` lists the functions and classes that it has met and that a
+    receiver cannot import.
+    """
 
     def __init__(self, hasher: Hasher) -> None:
         super().__init__(hasher, 5, buffer_callback=hasher.add_buffer)

@@ -208,7 +208,11 @@ class Heritage:
         return self.is_own(obj) or (not issubclass(type(obj), CODE) and is_handle(obj))
 
     def is_own(self, code: object) -> bool:
-        """Return whether a function or class belongs to the script or the user's modules."""
+        """Return whether a function or class belongs to the script or the user's modules.
+
+        Unlike the code of installed libraries, such code is recorded at the fork and watched,
+        because the program may change it or the globals that it reads.
+        """
         module = str(getattr(code, "__module__", ""))
         return module in MAIN_MODULES or module in self.modules.sources
 
@@ -251,11 +255,21 @@ class Heritage:
             self._objects[id(old)] = partial(_same, new)
 
     def objects(self) -> list[object]:
-        """Return the recorded objects, which pickles for the forks can name by their ids."""
+        """Return the recorded objects, which pickles for the forks can name by their ids.
+
+        They are what the program had when it forked, such as its variables, functions and open
+        files. Searching them is faster than searching all objects of the process. One that was
+        freed since appears as None.
+        """
         return [each() for each in self._objects.values()]
 
     def has(self, obj: object) -> bool:
-        """Return whether forks have this very object."""
+        """Return whether the forked workers have inherited this very object.
+
+        Only then can a pickle name it by its id instead of copying it. An object that merely
+        reuses the id of a freed one does not count. Whether it has changed since the fork is
+        not checked.
+        """
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
 
@@ -346,13 +360,23 @@ def _generator_kinds() -> tuple[type, ...]:
 
 
 def _of_kinds(objects: list[object], kinds: tuple[type, ...]) -> list[object]:
-    """Return the objects of these classes, except those that are pickled by name."""
+    """Return the instances of `kinds` among `objects`, except those pickled by name.
+
+    It selects the random generators whose states are recorded at a fork. One that is pickled by
+    name, such as a library's global generator, needs no record, because each process uses its
+    own.
+    """
     found = of_classes(objects, lambda kind: issubclass(kind, kinds))
     return [each for each in found if by_name(each) is None]
 
 
 def _state_of(generator: Any) -> Digest:  # noqa: ANN401 - any generator, or None if it is gone
-    """Return a digest of the state of a generator, without running the code of a subclass."""
+    """Return a hash of the state of a random generator of `random` or numpy.
+
+    Comparing it before and after a fork shows whether a library reseeds this generator in each
+    fork. The `getstate` of a subclass of `random.Random` is not run. Return `UNREAD` if the
+    state cannot be read.
+    """
     if issubclass(type(generator), random.Random):
         return digest_of_bytes(pickle.dumps(random.Random.getstate(generator)))
     try:
@@ -406,7 +430,10 @@ class Inherited:
         self.changed: dict[str, tuple[object, ...]] = {}
 
     def reduced(self, sent: Globals | None = None) -> tuple[object, ...]:
-        """Return the reduce value with which the receiver finds its inherited object.
+        """Return the `__reduce__` tuple by which a forked receiver finds its own object.
+
+        The pickle then has only the object's id and what has changed since the fork, instead of
+        a copy.
 
         For a function, `sent` has the globals that the receiver must set for it.
         """
@@ -419,7 +446,11 @@ class Inherited:
         return self.reduced()
 
     def as_global(self) -> Variable:
-        """Wrap this reference as the value of a global, whose arrays must stay writable."""
+        """Wrap this reference to an inherited object, to send it as a function's global.
+
+        The wrapper marks it as a variable, so that the forked worker leaves the arrays in it
+        writable, as they are in the program.
+        """
         return Variable("", self)
 
 
@@ -497,7 +528,12 @@ class Comparison:
         return read(value, self.contents.of)
 
     def _reads_changes(self, code: object) -> bool:
-        """Return whether the program has changed a global that code or its helpers read."""
+        """Return whether the program has changed a global that code or its helpers read.
+
+        Only changes since the workers were forked count. `code` is a function with
+        `functools.cache`: after such a change, the results that the workers have inherited in
+        its cache are stale, so it must be sent again.
+        """
         names, before = self.heritage.names, self.heritage.variables[""]
         own = (k for k in functions_in(code, sent_with) if k.__globals__ is names)
         for name in {name for each in own for name in facts_of(each.__code__).global_names}:
@@ -534,6 +570,10 @@ def comparing(comparison: Comparison | None) -> Iterator[None]:
 def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None:
     """Return a stand-in for an object that the receiver has inherited, or else None.
 
+    The receiver is a forked worker, as set by `comparing`. Pickle the stand-in in place of the
+    object: it loads as the worker's own one, so nothing is copied. None means that the object
+    must be pickled as usual.
+
     An object that has changed since the fork gets one only with `even_if_changed`.
     """
     comparison = current.get()
@@ -546,6 +586,10 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
 
 def prepare_for(function: object) -> None:
     """Fetch the digests that a function's code and globals had when a pool was forked.
+
+    Call this before the function is pickled for the pool. The digests show which objects have
+    changed since, and so must be sent. They come from the reference fork, an idle process that
+    keeps the objects as they were.
 
     Reading an object copies its page of memory. If the reference fork reads first, the two
     processes do not hold such copies at the same time.
@@ -581,7 +625,12 @@ def needs_no_reading(code: object) -> bool:
 
 
 def has_variable(module: str, name: str, value: object) -> bool:
-    """Return whether the receiver has inherited a variable of a module in its present state."""
+    """Return whether the receiver has inherited a variable of a module in its present state.
+
+    If so, the forked workers already see `value` under `name`, and nothing needs to be sent or
+    warned about. `module` is "" for the script. The answer is False for engines that are not
+    forks.
+    """
     comparison = current.get()
     variables = comparison.heritage.variables.get(module, {}) if comparison else {}
     if comparison is None or variables.get(name, id(None)) != id(value):

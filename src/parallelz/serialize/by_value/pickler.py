@@ -100,14 +100,27 @@ VALUE_BYTES_MAX = 1024 * 1024
 
 
 class Share(Protocol):
-    """Decides how the global values of pickled functions are sent, so they can be shared."""
+    """The interface by which a pickler hands over the global values that functions read.
+
+    An implementation decides how each is sent. It can send a large value once and separately,
+    so that all functions that read it share one copy on the engine.
+    """
 
     def note(self, function: FunctionType) -> None:
-        """Record a function that is pickled by value, since its code may change the globals."""
+        """Record a function that is pickled by value, since its code may change the globals.
+
+        The implementation reads its code later, to tell whether tasks may change a global. If
+        so, engines need a fresh copy of that global when the user redefines the function.
+        """
         ...
 
     def value(self, value: object, *, is_of_main: bool) -> object:
-        """Return the stand-in for a global value; raise if it cannot be pickled."""
+        """Return what to pickle in place of a global value that a function reads.
+
+        That is the value itself, or a stand-in for a copy that is sent separately and shared
+        between functions. `is_of_main` says whether it is a global of the user's script. Raise
+        an exception if the value cannot be pickled.
+        """
         ...
 
 
@@ -168,6 +181,9 @@ class FunctionState(NamedTuple):
 def home_of(function: FunctionType) -> str | None:
     """Return the name of the module whose globals the function reads; None if it has its own.
 
+    This decides where the function's globals go on the receiver: those of the script into the
+    engine's namespace, and others into a separate dictionary.
+
     For a function that a decorator such as ``contextmanager`` returned, ``__module__`` names
     the module of the decorated function instead.
     """
@@ -187,6 +203,10 @@ def _globals_to_send(
 
     `names` are the globals that it reads, and `home` is the name of their module. If `share` is
     given, it provides stand-ins for the values.
+
+    The function is pickled by value, so the receiver has none of its globals. Both dictionaries
+    are keyed by name. A value that cannot be pickled does not stop the function from being
+    sent: its reason later explains the `NameError` if the task uses it.
     """
     injected: dict[str, object] = {}
     withheld: dict[str, str] = {}
@@ -274,7 +294,11 @@ def _reduce_function(
 
 
 def contents_of_cells(function: FunctionType) -> dict[int, object]:
-    """Return the values in a function's closure by their positions."""
+    """Return the values in a function's closure by their positions.
+
+    A function that is pickled by value needs them, so that the receiver can rebuild its
+    closure. A variable that has no value yet is left out.
+    """
     cells = {}
     for number, cell in enumerate(function.__closure__ or ()):
         with contextlib.suppress(ValueError):  # an empty cell: the variable has no value yet
@@ -283,7 +307,11 @@ def contents_of_cells(function: FunctionType) -> dict[int, object]:
 
 
 def _refuse(value: object) -> None:
-    """Raise TypeError if a value is a client, view or the like, which is never sent."""
+    """Raise TypeError if a value is a client, view or the like, which is never sent.
+
+    Such an object belongs to the connection of this process, and would not work on an engine. A
+    function that captures one thus gets a clear explanation when it is pickled.
+    """
     if type(value) in unsendable.kinds:
         raise TypeError(unsendable.NOT_SENT)
 
@@ -331,6 +359,10 @@ def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles functions and classes by value if they cannot be imported.
 
+    Plain pickle only names them, which fails for lambdas and for code of the user's script or
+    notebook. This one sends their code, closure and the globals that they read, so that an
+    engine can rebuild them.
+
     Parameters
     ----------
     reduce_class
@@ -369,7 +401,12 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
 
     def reducer_override(self, obj: object) -> object:  # noqa: C901, PLR0912 - one arm for each kind
-        """Return, for pickle, how to create an equal object, or NotImplemented."""
+        """Return a reduce tuple for an object that plain pickle cannot send properly.
+
+        pickle calls this hook for each object. It handles functions and classes that cannot be
+        imported, handles such as locks, memoryviews and types with registered reducers.
+        NotImplemented leaves any other object to pickle.
+        """
         kind = type(obj)
         if kind in self._ordinary:
             return NotImplemented
@@ -437,7 +474,12 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         )
 
     def _names_for(self, function: FunctionType) -> Sequence[str]:
-        """Return the global names whose values are sent with a function."""
+        """Return the global names whose values are sent with a function.
+
+        These are the globals that its code reads, which the receiver would otherwise lack. The
+        first function of the script also brings the names in quoted types, such as ``"Model"``,
+        so that they can be resolved there.
+        """
         quoted = []
         if not self._has_main and home_of(function) in MAIN_HOMES:  # it leads to the others
             self._has_main = True
@@ -497,7 +539,12 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 class _Isolated(ByValuePickler):
-    """Pickles an annotation with its classes, but without the program's globals."""
+    """Pickles one type annotation with its classes, but without the script's globals.
+
+    The result is a separate pickle, so the annotated function still arrives if the receiver
+    cannot load these classes. Only annotations name them, so the globals that their methods
+    read are not sent.
+    """
 
     _isolates_annotations = False
 
@@ -506,7 +553,12 @@ class _Isolated(ByValuePickler):
 
 
 class _Trial(ByValuePickler):
-    """Finds out whether code can be pickled. Globals and annotations never prevent that."""
+    """A pickler that discards its output, to find out whether code can be pickled.
+
+    It tries the classes and functions in an annotation beforehand. If that fails, the
+    annotation is sent as text, instead of making its function unsendable. Globals and
+    annotations of the tried code are skipped, because they never prevent pickling.
+    """
 
     def __init__(self, table: dict[type, Any]) -> None:
         scale = SizeCounter()
@@ -526,7 +578,12 @@ class _Trial(ByValuePickler):
 
 
 class _Optional(NamedTuple):
-    """Wraps a pickled annotation, which arrives as `substitute` if it cannot be loaded."""
+    """Wraps a pickled annotation, which arrives as `substitute` if it cannot be loaded.
+
+    So a function still runs on an engine that lacks a module which only its type hints need.
+    `substitute` is usually the annotation's text, and `outside` has the functions and classes
+    that `pickled` refers to.
+    """
 
     pickled: bytes
     outside: Sequence[object]
@@ -580,7 +637,11 @@ def digest_of_state(state: object) -> Digest:
 
 
 def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
-    """Return the reduce tuple of an equal, read-only view; contiguous memory is not copied."""
+    """Return a reduce tuple for a memoryview, which pickle alone cannot send.
+
+    The receiver gets an equal, read-only view. Contiguous memory travels as an out-of-band
+    buffer, so it is not copied.
+    """
     if not _can_be_cast(view) and (array := _as_array(view)) is not None:
         return (_make_memoryview_of, (array,))
     buffer = pickle.PickleBuffer(_exporter(view))
@@ -603,7 +664,11 @@ def _exporter(view: memoryview) -> Any:  # noqa: ANN401 - a buffer
 
 
 def _can_be_cast(view: memoryview) -> bool:
-    """Whether a view of bytes can be cast to this view's format and shape."""
+    """Return whether `memoryview.cast` can rebuild this view's format and shape from bytes.
+
+    That is how the receiver restores a pickled memoryview. If it cannot, as for a structured
+    format, the view is sent as a numpy array if possible.
+    """
     try:
         memoryview(bytes(view.itemsize)).cast(view.format)  # type: ignore[call-overload]
     except (ValueError, TypeError):
@@ -612,7 +677,11 @@ def _can_be_cast(view: memoryview) -> bool:
 
 
 def _as_array(view: memoryview) -> object:
-    """Return an array of numpy that has the view's format and shape; None if there is none."""
+    """Return an array of numpy that has the view's format and shape; None if there is none.
+
+    This is how a memoryview is pickled if `memoryview.cast` could not rebuild it from bytes. It
+    needs numpy to be imported already, and to know the format.
+    """
     numpy = sys.modules.get("numpy")
     if numpy is None:
         return None
@@ -638,7 +707,12 @@ def _make_memoryview(
 
 
 def _find_variable(version: str, value: object) -> Variable:
-    """Unpickle a variable of a function that an earlier release has stored."""
+    """Unpickle a variable of a function that an earlier release has stored.
+
+    Pickles in old histories name this function, so it must stay although nothing calls it. It
+    returns the global `value` as a `Variable`, of which an engine keeps one copy for each
+    `version`.
+    """
     return current_injected_globals().variable(version, value)
 
 
@@ -652,7 +726,11 @@ _REDUCERS: dict[type, Callable[[Any], object]] = {
 
 
 class Raw:
-    """Wraps bytes, a bytearray or an array.array to send its memory without a copy."""
+    """Wraps bytes, a bytearray or an array.array to send its memory without a copy.
+
+    Pickle would copy a large object of these types into its stream. Pickled in its place, this
+    wrapper passes the memory as an out-of-band buffer, and loads as the original type.
+    """
 
     def __init__(self, obj: bytes | bytearray | array.array[int]) -> None:
         self._obj = obj
@@ -683,7 +761,12 @@ def _make_bytes(buffer: memoryview | bytes) -> bytes:
 
 
 def _import_package(module: ModuleType, submodules: list[str]) -> ModuleType:
-    """Return a package after importing those of its submodules that code may use."""
+    """Return a package after importing those of its submodules that code may use.
+
+    Unpickling a function calls this on the receiver. Code such as ``xml.dom.Node`` reads only
+    the global ``xml``, and importing that alone would not load ``xml.dom``. Submodules that
+    cannot be imported are skipped.
+    """
     for name in submodules:
         try:
             __import__(name)
@@ -693,7 +776,11 @@ def _import_package(module: ModuleType, submodules: list[str]) -> ModuleType:
 
 
 def module_with(name: str, value: object) -> str | None:
-    """Return the installed module of an object that was imported from it, as `os.environ`.
+    """Return the name of the installed module that has `value` as its attribute `name`.
+
+    An example is "os" for a global that came from ``from os import environ``. The receiver then
+    imports the object instead of getting a copy. Return None if neither the module of its class
+    nor a parent package has it.
 
     A copy of the object would have no effect on its library, or could not work at all.
     """
@@ -711,11 +798,18 @@ def module_with(name: str, value: object) -> str | None:
 
 
 class TooLarge(Exception):
-    """Raised to stop pickling a value, once its size exceeds a limit."""
+    """Raised to stop pickling a value, once its size exceeds a limit.
+
+    So a caller that only needs to know whether a value is small does not pay for pickling all
+    of a huge one.
+    """
 
 
 class SizeCounter:
     """A file that only measures what is written to it.
+
+    Give it to a pickler to learn the size of a value, or whether it can be pickled, without
+    building the pickle in memory. It raises `TooLarge` beyond `nbytes_max`.
 
     Attributes
     ----------
@@ -732,12 +826,21 @@ class SizeCounter:
         self._keeps = keeps
 
     def write(self, data: bytes) -> int:
-        """Count bytes; raise an error if there are too many."""
+        """Add the size of a piece of the pickle; a pickler calls this as it would for a file.
+
+        Raise `TooLarge` once the total exceeds the limit, so that a huge value is not pickled
+        to its end just to measure it.
+        """
         self._add(memoryview(data))
         return len(data)
 
     def add_buffer(self, buffer: pickle.PickleBuffer) -> None:
-        """Count the bytes of a buffer; raise an error if there are too many."""
+        """Add the size of an out-of-band buffer, such as the memory of an array.
+
+        This is the pickler's `buffer_callback`, because such buffers bypass `write` but are
+        sent all the same. Raise `TooLarge` once the total exceeds the limit, which stops the
+        pickler early.
+        """
         self._add(view := buffer.raw())
         self.buffer_bytes += view.nbytes
 
@@ -750,7 +853,10 @@ class SizeCounter:
 
 
 class DataPickler(ByValuePickler):
-    """Pickles a value without its by-value code, which may refer back to the value.
+    """Pickles a value, but leaves out the functions and classes that cannot be imported.
+
+    Such code is sent by value with its globals, which may refer back to the value. Leaving it
+    out lets the data be measured, hashed or sent on its own.
 
     Attributes
     ----------
@@ -772,12 +878,20 @@ class DataPickler(ByValuePickler):
         self.outside: list[object] = []
 
     def put_outside(self, obj: object) -> tuple[object, ...]:
-        """Add an object to `outside`, and return a reduce value that names it by its index."""
+        """Leave an object out of the pickle, and return a reduce tuple that refers to it.
+
+        The object is appended to `outside`, and the pickle has only its index. It travels in
+        another way, and `loaded_with` puts it back when the pickle is loaded.
+        """
         self.outside.append(obj)
         return (_outside, (len(self.outside) - 1,))
 
     def reducer_override(self, obj: object) -> object:
-        """Return, for pickle, how to create an equal object, or NotImplemented."""
+        """Replace each function or class that cannot be imported by its index in `outside`.
+
+        pickle calls this hook for each object. So the pickle has only the data, and the code
+        can be sent separately. All other objects are treated as by `ByValuePickler`.
+        """
         if type(obj) in self._ordinary:
             return NotImplemented
         if issubclass(type(obj), CODE) and is_sent_by_value(obj):
@@ -790,7 +904,11 @@ outsides: list[Sequence[object]] = []
 
 
 def loaded_with(outside: Sequence[object], load: Callable[..., Any], *args: object) -> Any:  # noqa: ANN401
-    """Unpickle what a `DataPickler` has written, given the objects that it has left out."""
+    """Unpickle what a `DataPickler` has written, given the objects that it has left out.
+
+    That pickle has only indices in place of some objects, mostly functions and classes. While
+    ``load(*args)`` runs, they are looked up in `outside`. Return the loaded value.
+    """
     outsides.append(outside)
     try:
         return load(*args)
@@ -822,7 +940,11 @@ def dump_linked(
 
 
 def continue_pickle(file: io.BytesIO) -> None:
-    """Make the pickle in a file the start of the next one, which can refer to its objects."""
+    """Make the pickle in a file the start of the next one, which can refer to its objects.
+
+    It replaces the final STOP opcode by POP. After a second `dump` of the same pickler, a
+    single `load` then builds both objects, and returns only the second.
+    """
     file.seek(-len(pickle.STOP), io.SEEK_CUR)
     file.write(pickle.POP)
 
@@ -842,6 +964,10 @@ def _dump_stand_ins(pickler: pickle.Pickler, file: io.BytesIO, links: Sequence[L
 
 def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:
     """Return a global's value, or a stand-in from `share`; raise if it cannot be pickled.
+
+    The value is pickled on trial, so that the caller can leave out one unpicklable global
+    instead of failing to send the whole function. A stand-in refers to a copy that is sent
+    separately, or that a forked worker has inherited.
 
     `is_of_main` says whether it is a global of the script.
     """
