@@ -48,7 +48,11 @@ Seeded results depend on this number. It is unusual, to tell it from a user's ch
 
 
 def port_range(ports: str) -> tuple[int, int]:
-    """Return the first and the last port of a text such as "20000-20009"; zeros for ""."""
+    """Return the first and the last port of a text such as "20000-20009"; zeros for "".
+
+    This parses the option `listen_ports`, which says where an engine's host may serve large
+    data to other hosts. Zeros mean any free port. Raise ClusterError for an invalid text.
+    """
     found = re.fullmatch(r"(\d{1,5})(?:[-:](\d{1,5}))?", ports.strip() or "0")
     first, last = (int(found[1]), int(found[2] or found[1])) if found else (1, 0)
     if not first <= last <= 65535:
@@ -62,9 +66,10 @@ def _to_ports(ports: int | str) -> str:
 
 
 class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
-    """Engines, whatever starts them: what all engines of a set have in common.
+    """The options that all engines of a set share, whichever launcher starts them.
 
-    Cluster files contain the fields in this order, so add new ones at the end.
+    Examples are their labels, memory limit, startup code and GPUs. Cluster files contain the
+    fields in this order, so add new ones at the end.
     """
 
     labels: Annotated[
@@ -259,21 +264,35 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def named_modules(self) -> tuple[str, ...]:
-        """The modules that the user has named in `preload`."""
+        """The modules that the user has asked to import before any task, with `preload`.
+
+        The tuple is empty if `preload` is only True or False. It lacks the common libraries,
+        such as numpy, that are preloaded without being named.
+        """
         return () if isinstance(self.preload, bool) else self.preload
 
     @property
     def engines_per_gpu(self) -> int:
-        """How many engines share a GPU."""
+        """How many engines share one GPU: 4 if `gpus_per_engine` is 0.25.
+
+        It is 1 if each engine gets whole GPUs, or if no GPUs are assigned.
+        """
         return int(1 / self.gpus_per_engine + 1e-6) if 0 < self.gpus_per_engine < 1 else 1
 
     def gpu_count(self, engine_count: int) -> int:
-        """Return how many GPUs this many engines on one host need."""
+        """Return how many whole GPUs `engine_count` engines on one host need.
+
+        With `gpus_per_engine` at 0.5, three engines need two GPUs; at 2, they need six.
+        """
         return math.ceil(engine_count / self.engines_per_gpu) * math.ceil(self.gpus_per_engine)
 
     @property
     def offered_resources(self) -> dict[str, float]:
-        """The resources of each engine, including its GPUs unless the user has named these."""
+        """The amounts that each engine offers to tasks, such as ``{"gpu": 1, "mem": 16}``.
+
+        The controller compares them with what a task requires. They are `resources`, plus
+        `gpus_per_engine` as ``gpu``, unless the user has given an amount of that name.
+        """
         return ({"gpu": self.gpus_per_engine} if self.gpus_per_engine else {}) | self.resources
 
     @property
@@ -286,7 +305,10 @@ NO_OPTIONS = EngineOptions()
 
 
 class IpenginezOptions(EngineOptions, frozen=True, array_like=True):
-    """Engines, whatever starts them."""
+    """Options of engines, however they are started, and how many ``ipenginez`` starts.
+
+    Set them in the section ``Engine`` of a configuration file.
+    """
 
     n: Annotated[
         int, Option("how many engines ipenginez starts", to_count, flags=("-n",), metavar="N")
@@ -294,7 +316,11 @@ class IpenginezOptions(EngineOptions, frozen=True, array_like=True):
 
 
 def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
-    """Return labels, each once, from a collection or a string such as ``"gpu,fast"``."""
+    """Check the user's value of the option `labels`, and return each label once.
+
+    Labels are words by which tasks choose engines. The value is a collection, or a string such
+    as ``"gpu,fast"``. Raise ClusterError if a label contains a space, comma or ``=``.
+    """
     given = _parts(labels) if isinstance(labels, str) else list(labels)
     check_labels(given)
     for label in given:
@@ -307,7 +333,11 @@ def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
 
 
 def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
-    """Return amounts by name, from a mapping or a string such as ``"gpu=1,mem=16"``."""
+    """Check the user's value of the option `resources`, and return amounts by name.
+
+    These are what each engine offers and tasks can require. The value is a mapping, or a string
+    such as ``"gpu=1,mem=16"``. Raise ClusterError for an invalid name or amount.
+    """
     if isinstance(resources, str):
         pairs = [part.partition("=")[::2] for part in _parts(resources)]
         names = [name for name, _ in pairs]
@@ -321,7 +351,12 @@ def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
 
 
 def to_preload(given: Sequence[str] | str | bool) -> tuple[str, ...] | bool:  # noqa: FBT001
-    """Return False, or the modules in a collection or in a string such as ``"torch,h5py"``."""
+    """Check the user's value of the option `preload`, and return the module names.
+
+    These modules are imported once for all engines of a host. The value is a collection, a
+    string such as ``"torch,h5py"``, or a flag. True gives an empty tuple, which means only the
+    default libraries. False is returned as it is, and turns all preloading off.
+    """
     with contextlib.suppress(ClusterError):
         return () if to_flag(given) else False
     names = _parts(given) if isinstance(given, str) else list(given)  # type: ignore[arg-type]
@@ -335,7 +370,11 @@ def to_preload(given: Sequence[str] | str | bool) -> tuple[str, ...] | bool:  # 
 
 
 def check_engine_count(count: int) -> None:
-    """Raise ClusterError if this many engines are too many for one host."""
+    """Raise ClusterError if `count` exceeds the limit of 2,048 engines on one host.
+
+    This stops a user who asks for one engine per task, before the host is flooded with
+    processes.
+    """
     if count > HOST_ENGINES_MAX:
         raise ClusterError(
             f"{count:,} engines are too many for one host; the limit is {HOST_ENGINES_MAX:,}."
@@ -357,7 +396,11 @@ def _resource(name: str, given: object) -> tuple[str, float]:
 
 
 def to_code(code: str) -> str:
-    """Return Python code, checked as far as that is possible without running it."""
+    """Return the user's `startup_code` unchanged, after checking its length and syntax.
+
+    A mistake then raises ClusterError at once, instead of making each engine fail at its start.
+    The length is limited because the code travels in an environment variable.
+    """
     if len(json.dumps(code)) > CODE_BYTES_MAX:
         raise ClusterError(
             f"the startup code is longer than the limit of {CODE_BYTES_MAX:,} bytes; put it"
@@ -377,16 +420,29 @@ def _parts(text: str) -> list[str]:
 
 
 def hash_seed_variables() -> dict[str, str]:
-    """Return the environment variable that gives all engines the same hash seed."""
+    """Return ``PYTHONHASHSEED`` and its value, for the environment of new engines.
+
+    The value is the user's if there is one, and otherwise a fixed number. With one seed, a set
+    of strings has the same order on all engines, so results do not depend on which engine runs
+    a task.
+    """
     return {HASH_SEED_VARIABLE: os.environ.get(HASH_SEED_VARIABLE) or HASH_SEED}
 
 
 def has_default_hash_seed() -> bool:
-    """Return whether PYTHONHASHSEED is the value that engines get if the user sets none."""
+    """Return whether PYTHONHASHSEED is the value that engines get if the user sets none.
+
+    Only then do seeded tasks rebuild their sets of strings in a reproducible order. A user who
+    has chosen a hash seed may rely on the order that it gives.
+    """
     return os.environ.get(HASH_SEED_VARIABLE) == HASH_SEED
 
 
 def restart_with_hash_seed() -> None:
-    """Start this program again if it has no hash seed, which Python reads only at its start."""
+    """Run this program again with a fixed PYTHONHASHSEED, unless one is set already.
+
+    Engines that were started without the variable then order sets of strings like all others.
+    Setting it is not enough, because Python reads it only at its start.
+    """
     if not os.environ.get(HASH_SEED_VARIABLE):
         restart_with(hash_seed_variables())

@@ -162,7 +162,11 @@ def main(argv: Sequence[str] | None = None, log: TextIO | None = None) -> int:
 
 
 def _log_own_events(log: TextIO | None) -> None:
-    """Log the events of engines, and leave the root logger to their tasks."""
+    """Send the engines' own log messages to `log`, or to stderr if that is None.
+
+    These messages bypass the root logger. So a task that configures logging neither receives
+    them nor finds a handler of parallelz there.
+    """
     handler = logging.StreamHandler(log)
     handler.setFormatter(logging.Formatter(LOG_FORMAT))
     for name in OWN_LOGGERS:
@@ -222,7 +226,12 @@ def _run(
 
 
 def _run_child(plan: Plan, args: argparse.Namespace) -> int:
-    """Run an engine that its supervisor has started as a program."""
+    """Run one engine that its supervisor has started as a new Python; return its exit status.
+
+    A supervisor does that where it cannot fork safely. `args` has the descriptors that the
+    engine has inherited: a pipe that breaks when the supervisor exits, its crash log, and the
+    files for its output.
+    """
     if not args.leave_signals:
         lead_group()
     alive_fd = inherited_lifeline(args.alive_fd)
@@ -232,7 +241,11 @@ def _run_child(plan: Plan, args: argparse.Namespace) -> int:
 
 
 def _run_rank(plan: Plan, module: str) -> int:
-    """Run an engine as one rank of an MPI program."""
+    """Run one engine as a rank of an MPI program, without a supervisor; return its status.
+
+    First import `module`, such as mpi4py, to initialize MPI. With mpi4py, the engine's
+    namespace gets the variables ``MPI``, ``mpi_rank`` and ``mpi_size``.
+    """
     if not IS_POSIX:
         raise ClusterError(not_on_windows("engines with MPI"))
     # First, because an MPI with GPU support may initialize CUDA. The slot lasts until the exit.

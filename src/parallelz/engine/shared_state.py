@@ -70,17 +70,29 @@ class SharedState:
             self.runner.monitor.after_sigterm = self._withhold_if_job_ends
 
     def call_between(self, function: Callable[[], object]) -> None:
-        """Have the main thread call a function between two tasks."""
+        """Queue a function for the engine's main thread to call between two tasks.
+
+        Other threads use this for work that must not disturb a running task, such as clearing
+        the namespace or closing an actor. It returns at once.
+        """
         self.between.append(function)
         self.main_waker.wake()
 
     def report(self, message: Message) -> None:
-        """Have the I/O thread send a message."""
+        """Queue a message to the controller, and wake the I/O thread, which sends it.
+
+        Any thread can thus report something without using that thread's socket, or waiting for
+        the network.
+        """
         self.reports.append(message)
         self.io_waker.wake()
 
     def close_actor(self, actor_id: TaskId) -> None:
-        """Close an actor without its client; only for the main thread, between two tasks."""
+        """Call an actor's `close` method and remove it, although no client has sent that call.
+
+        This is needed when its client is gone or the engine exits. An error is only logged.
+        Call this in the main thread, between two tasks.
+        """
         if (task := actors.closing_task(actor_id)) is None:
             return
         call = MainThreadCall(partial(self.runner.call, task, (ACTOR, (actor_id, CLOSE), {})))
@@ -95,14 +107,23 @@ class SharedState:
             self.close_actor(actor_id)
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
-        """Make both threads end. The first reason counts."""
+        """Ask the engine to exit: record why, and wake its main and I/O threads.
+
+        This returns at once. If it is called again, the first `reason` stays, and so does the
+        last `exit_code` that is not 0.
+        """
         self.stop_reason = self.stop_reason or reason
         self.exit_code = exit_code or self.exit_code
         self.main_waker.wake()
         self.io_waker.wake()
 
     def on_terminate(self, number: int, frame: FrameType | None) -> None:
-        """Stop at SIGTERM, unless a task is running that may have sent it to its children."""
+        """Handle SIGTERM: stop the engine, unless the signal may have come from its task.
+
+        A task that signals its process group, to end its subprocesses, hits the engine too. So
+        a supervised engine that runs a task stops only if its crash log says that it was asked
+        to leave.
+        """
         self.runner.monitor.note_sigterm()
         is_asked = self.parent_fd is None or self.started.phase is Phase.LEAVING
         if is_asked or self.runner.running is None:
@@ -122,6 +143,10 @@ class SharedState:
             self.stop_if_asked()
 
     def stop_if_asked(self) -> None:
-        """Obey the supervisor's SIGTERM even if a task has replaced the handler."""
+        """Stop the engine if its supervisor has marked it as leaving in the shared crash log.
+
+        The supervisor also sends SIGTERM, but the engine misses that if a task has replaced the
+        signal handler.
+        """
         if self.started.phase is Phase.LEAVING and not self.stop_reason:
             self.stop(TERMINATED)

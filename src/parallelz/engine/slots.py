@@ -105,7 +105,10 @@ class Slots:
         return sum(each in self._taken or not self._apply(is_free, each) for each in ranges)
 
     def close(self) -> None:
-        """Free all slots of this process."""
+        """Close the lock file, which releases all engine numbers and GPUs of this process.
+
+        Other supervisors on this host can then give them to their engines.
+        """
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None
@@ -133,7 +136,12 @@ class Slots:
         ]
 
     def _free(self, ranges: Iterable[_Range]) -> Iterator[tuple[int, _Range]]:
-        """Lock the next free byte range at each step, and yield it with its index."""
+        """Claim those of `ranges` that nobody holds, and yield each with its index.
+
+        Each byte range of the lock file stands for a resource, such as an engine number or a
+        share of a GPU. A range is locked only when the caller asks for the next one, so it
+        claims no more than it needs.
+        """
         for index, each in enumerate(ranges):
             if each not in self._taken and self._apply(self._command, each):
                 self._taken.add(each)
@@ -161,9 +169,11 @@ class Slots:
 
 
 def _open_own(path: Path, flags: int) -> int | None:
-    """Open a file that belongs to this user; return None if that is impossible.
+    """Open the lock file at `path`, if this user owns it; return its descriptor or None.
 
-    Anybody can take a name in /tmp. Then all processes of this user choose the same later one.
+    Another user may have taken that name in /tmp. Then try ``path.1``, ``path.2`` and so on, so
+    that all processes of this user still agree on one file for reserving engine numbers and
+    GPUs.
     """
     numbered = (Path(f"{path}.{number}") for number in itertools.count(1))
     for each in itertools.chain([path], numbered):

@@ -86,7 +86,11 @@ def take_stacks(order: TakeStacks, report: Callable[[StacksTaken], object]) -> N
 
 
 def snapshot() -> Stacks:
-    """Return the current stacks of the threads of this process."""
+    """Return where each thread that runs the user's code is at this moment.
+
+    This shows a user what a running or stuck task is doing. The stacks lack the frames of
+    parallelz, and the calling thread is left out.
+    """
     table = StackTable()
     for thread, calls in _current():
         table.add(thread, calls, 0.0)
@@ -94,9 +98,10 @@ def snapshot() -> Stacks:
 
 
 def sample(seconds: float) -> Stacks:
-    """Return where the threads of this process spend this time.
+    """Profile this engine for `seconds`, and return the time spent in each call stack.
 
-    Other threads than the main one count only while they do not wait for something.
+    It looks at the threads that run the user's code up to 100 times per second, to show where a
+    running task is slow. Threads other than the main one count only while they are not waiting.
     """
     table = StackTable()
     period_s = max(SAMPLE_PERIOD_S, seconds / SAMPLES_COUNT_MAX)
@@ -112,7 +117,11 @@ def sample(seconds: float) -> Stacks:
 
 
 def _current() -> list[tuple[str, list[StackEntry]]]:
-    """Return the name and the calls of each thread that runs code of the user."""
+    """Return the name and call stack of each other thread that runs the user's code.
+
+    This is one sample for a report on what a task is doing. The main thread is named "", and
+    each stack begins with its outermost call.
+    """
     main_id, own_id = threading.main_thread().ident, threading.get_ident()
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     found = []
@@ -154,7 +163,12 @@ def _is_transfer(call: StackEntry) -> bool:
 
 
 def _calls_in_thread(calls: Sequence[StackEntry]) -> list[StackEntry]:
-    """Return the stack of a thread; empty if it is not one of the user's threads."""
+    """Trim the stack of a background thread to the calls that interest the user.
+
+    The frames of `threading` that started it, and those of parallelz, are removed. Return an
+    empty list for a thread that parallelz, IPython or zmq runs, so that reports on a task omit
+    it.
+    """
     rest = list(dropwhile(lambda call: call[0] in _THREAD_FILES, calls))
     return _without_ours(rest) if rest and _without_ours(rest[:1]) else []
 
@@ -162,7 +176,8 @@ def _calls_in_thread(calls: Sequence[StackEntry]) -> list[StackEntry]:
 def _without_ours(calls: Sequence[StackEntry]) -> list[StackEntry]:
     """Return a stack without the frames of parallelz and of Python's import system.
 
-    Frames of IPython, cloudpickle and zmq are left out, too, if they are the outermost ones.
+    A report on what a task is doing then shows only the user's code and what that calls. Frames
+    of IPython, cloudpickle and zmq are left out, too, if they are the outermost ones.
     """
     modules = filter(None, map(sys.modules.get, _RUNNING_US))
     outer = (PACKAGE_DIR, *(str(Path(module.__file__ or "").parent) for module in modules))
@@ -181,7 +196,11 @@ class StackTable:
         self._seconds: dict[tuple[str, tuple[int, ...]], float] = {}
 
     def add(self, thread: str, calls: Sequence[StackEntry], seconds: float) -> None:
-        """Add the time that a thread spent in one stack."""
+        """Record one sample: add `seconds` to the total of this thread in the stack `calls`.
+
+        The totals show where a task spends its time. `thread` is a name, or "" for the main
+        thread. The middle of a very deep stack is left out.
+        """
         if len(calls) > FRAMES_COUNT_MAX:
             half = FRAMES_COUNT_MAX // 2
             calls = [*calls[:half], *calls[-half:]]

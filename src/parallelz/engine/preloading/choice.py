@@ -47,7 +47,11 @@ def loaded_packages() -> tuple[str, ...]:
 
 
 def is_library(name: str) -> bool:
-    """Return whether a module belongs to one of the `LIBRARIES`."""
+    """Return whether a module is part of a library that is known to be safe to preload.
+
+    These are the `LIBRARIES`, such as numpy and pandas; ``scipy.stats`` counts, too. They may
+    be imported once before the engines are forked, without the user asking for it.
+    """
     return name.partition(".")[0] in LIBRARIES
 
 

@@ -19,11 +19,19 @@ from parallelz.system.python import internals
 
 
 class NotShareable(Exception):
-    """The imports have left something in this process that engines must not share."""
+    """Raised if preloading has left something that forked engines must not inherit.
+
+    Examples are a thread, an open connection, or a random generator that would draw the same
+    numbers in each engine. The engines then import the modules themselves.
+    """
 
 
 def import_library(name: str) -> None:
-    """Import a library for preloading; do nothing if it is not installed on this host."""
+    """Import a library such as ``scipy.stats``, so that later tasks need not wait for it.
+
+    The name may come from a program on another host. So do nothing if the library or its
+    subpackage is not installed here, or if the name refers to one of the user's own files.
+    """
     spec = importlib.util.find_spec(name.partition(".")[0])
     if spec is None or spec.origin is None or is_own_file(spec.origin):
         return
@@ -51,7 +59,12 @@ def without_own_modules() -> Iterator[None]:
 
 @contextlib.contextmanager
 def checked_for_forks() -> Iterator[None]:
-    """Raise NotShareable if the imports in the block make forks wrong or unsafe."""
+    """Raise NotShareable if the imports in the block make it unsafe to fork engines.
+
+    That is so if they start a thread, which forks would lack, or leave a file or connection
+    open, which forks would share. They also must not read the variable with the engine's slot
+    number, which differs in each engine.
+    """
     descriptors = open_descriptors()
     with _without_slot():
         yield
@@ -63,7 +76,9 @@ def checked_for_forks() -> Iterator[None]:
 
 @contextlib.contextmanager
 def without_new_generators() -> Iterator[None]:
-    """Raise NotShareable if the block creates a random generator.
+    """Raise NotShareable if the imports in the block create a random generator.
+
+    All engines that are forked afterwards would inherit its state, and draw the same numbers.
 
     The `choice.LIBRARIES` need no such check. scikit-learn creates one, but only as the default
     of an internal argument that its estimators always pass.
@@ -100,7 +115,11 @@ def _without_slot() -> Iterator[None]:
 
 
 def _has_new_generator() -> bool:
-    """Return whether there is a new generator that would draw the same numbers in all forks."""
+    """Return whether preloading has created a generator of `random` or numpy.
+
+    It would draw the same numbers in all forked engines. The caller hides older objects with
+    `gc.freeze`. `SystemRandom`, and generators that get a new seed after a fork, do not count.
+    """
     kinds: tuple[type, ...] = (random.Random,)
     objects = gc.get_objects()
     reseeded = internals.generators_of_tempfile(objects)  # it notices forks
@@ -128,7 +147,11 @@ class SourceFiles:
         }
 
     def have_changed(self) -> bool:
-        """Return whether a new process would import other code."""
+        """Return whether a watched module's file has another size or time than at first.
+
+        If so, the preloaded copy is out of date, and an engine forked from this process would
+        run old code.
+        """
         return any(_stamp(file) != stamp for file, stamp in self._stamps.items())
 
 

@@ -41,7 +41,12 @@ class _Note(msgspec.Struct, frozen=True):
 
 
 class LibraryParts:
-    """Tells an engine's replacement, through a file, which subpackages to import early."""
+    """Tells an engine's replacement, through a file, which subpackages to import early.
+
+    A cluster that is kept between maps gets fresh engines for each one. If the tasks of one map
+    have imported ``scipy.stats``, the next engine imports it while it is idle, so that the next
+    map does not wait for that.
+    """
 
     def __init__(self, options: EngineOptions, file: Path) -> None:
         self._file = file
@@ -51,7 +56,11 @@ class LibraryParts:
         self._before_tasks: Set[str] = frozenset()
 
     def import_noted(self) -> None:
-        """Import the modules that the previous engine has listed. Call this before any task."""
+        """Import the subpackages that the tasks of this engine's predecessor needed.
+
+        Call this before any task, so that the next map does not wait for these imports. The
+        names come from a file, which is deleted so that an import that crashes is not repeated.
+        """
         with contextlib.suppress(OSError, msgspec.DecodeError):
             self._noted = msgspec.json.decode(self._file.read_bytes(), type=_Note)
             self._file.unlink()  # so that an import that crashes is not repeated

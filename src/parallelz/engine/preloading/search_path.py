@@ -19,7 +19,11 @@ _seen: set[str] = set()  # directories; many tasks insert the same one again
 
 
 def watch_search_path(modules: Iterable[str]) -> None:
-    """Warn from now on if a new entry of `sys.path` has another copy of a preloaded module."""
+    """Replace `sys.path` with a list that warns if a change comes too late for `modules`.
+
+    These modules were imported before the engine started. If a task inserts a directory with
+    another copy of one, it still gets the preloaded copy, and the user must hear of that.
+    """
     for package in {name.partition(".")[0] for name in modules}:
         if file := getattr(sys.modules.get(package), "__file__", None):
             _files[package] = file

@@ -14,10 +14,11 @@ STREAMS = ("stdout", "stderr")
 
 
 class CellOutput:
-    """Collects output in order until the kernel's thread takes it, many times per second.
+    """Buffers the output of a cell that an attached notebook runs on this engine.
 
-    Any thread may add something. There is no lock, because a process that the cell forks could
-    find it locked forever. `on_news` is called after each addition.
+    The thread of the Jupyter kernel takes the output, in order and many times per second, and
+    sends it to the notebook. Any thread may add something. There is no lock, because a process
+    that the cell forks could find it locked forever. `on_news` is called after each addition.
     """
 
     def __init__(self, on_news: Callable[[], object] = lambda: None) -> None:
@@ -26,7 +27,11 @@ class CellOutput:
         self._length = self._cut_length = 0
 
     def write(self, name: str, text: str) -> None:
-        """Add text of the stream `name`. If there is too much, the rest is cut."""
+        """Queue text that a cell has printed for its notebook; `name` is stdout or stderr.
+
+        Text beyond the limit is only counted until the next `take`, so a cell that prints
+        without end cannot fill the memory.
+        """
         room = STREAM_LENGTH_MAX - self._length if len(self._shown) < TEXTS_COUNT_MAX else 0
         kept = text[: max(room, 0)]
         self._length += len(kept)
@@ -36,7 +41,11 @@ class CellOutput:
         self._on_news()
 
     def add(self, kind: str, content: dict[str, object]) -> None:
-        """Add a message of Jupyter's protocol, such as ``error``."""
+        """Queue a Jupyter message for the notebook, in order with the cell's printed text.
+
+        `kind` is the message's type, such as ``error`` or ``display_data``, and `content` is
+        its body.
+        """
         self._shown.append((kind, content))
         self._on_news()
 

@@ -34,9 +34,10 @@ def new_files(prefix: str = "") -> list[int]:
 
 
 class OutputFile:
-    """Reads the text that is appended to a file; of a long text, only the start and the end.
+    """Follows a file that captures stdout or stderr, and reads what was appended to it.
 
-    One read returns at most `bytes_max` bytes of each.
+    This is how an engine gets the output of C libraries and subprocesses. Of a long text, one
+    read returns only the first and the last `bytes_max` bytes.
     """
 
     def __init__(self, file: int, bytes_max: int = STREAM_LENGTH_MAX) -> None:
@@ -46,17 +47,30 @@ class OutputFile:
         self._decode = codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
 
     def probe(self) -> tuple[Callable[[], bytes], bytes]:
-        """Return a cheap function that polls the file, and its result if nothing is new."""
+        """Return a cheap function that polls for new output, and its result if there is none.
+
+        The caller compares the two to learn, with one system call, whether a short task has
+        written anything. The pair is valid until the next `read`.
+        """
         tail = self._tail
         return partial(read_at, self._file, len(tail) + 1, self._position - len(tail)), tail
 
     def has_news(self) -> bool:
-        """Return whether the file has changed since the last `read`."""
+        """Return whether the captured output has changed since the last `read`.
+
+        This takes one small read, so the engine can ask before each line that a task prints
+        whether a subprocess or C library has written something first.
+        """
         probe, quiet = self.probe()
         return probe() != quiet
 
     def read(self) -> tuple[str, int, str]:
-        """Return the new text: its beginning, how many bytes were skipped, and its end."""
+        """Return the output that was written to the file since the last call.
+
+        The result is its beginning, the number of bytes skipped in the middle, and its end.
+        Bytes are skipped only if there are more than twice `bytes_max`, so that a flood of
+        output cannot fill the memory.
+        """
         file, tail = self._file, self._tail
         if read_at(file, len(tail), self._position - len(tail)) != tail:
             self._position = self._freed_position = 0  # `> /dev/stderr` has emptied the file
@@ -72,7 +86,11 @@ class OutputFile:
         return self._decode(plain(head)), skipped, self._decode(plain(rest))
 
     def _free(self) -> None:
-        """Give back the memory of old text. Truncating would lose what arrives meanwhile."""
+        """Release the memory of captured output that was read earlier.
+
+        The file is in memory, and would otherwise grow for as long as the engine runs. This
+        punches a hole into it, because truncating would lose what arrives meanwhile.
+        """
         end = self._position - self._position % STREAM_LENGTH_MAX - STREAM_LENGTH_MAX
         start, self._freed_position = self._freed_position, max(end, self._freed_position)
         if end > start:
@@ -80,12 +98,15 @@ class OutputFile:
 
 
 class CapturedDescriptor(OutputFile):
-    """Redirects a descriptor of this process to a file, and reads what arrives there.
+    """Redirects the descriptor `number`, 1 or 2, to `file`, and reads what arrives there.
+
+    This captures the output of C libraries and subprocesses, which bypasses `sys.stdout` and
+    `sys.stderr`.
 
     Attributes
     ----------
     log
-        Leads to where the descriptor led before.
+        A stream to the descriptor's earlier destination, for text that belongs to no task.
     """
 
     def __init__(self, number: int, file: int) -> None:
@@ -99,7 +120,11 @@ class CapturedDescriptor(OutputFile):
         os.dup2(self._appender, number)
 
     def restore(self) -> None:
-        """End the redirection."""
+        """Point the captured stdout or stderr descriptor back at its earlier destination.
+
+        What the process writes after its engine has stopped then reaches the log or terminal,
+        instead of a file that nobody reads.
+        """
         os.dup2(self.log.fileno(), self._number)
 
     def separate(self) -> None:

@@ -16,7 +16,10 @@ from parallelz.serialize.modules.files import is_own_file
 
 
 def import_named(name: str) -> None:
-    """Import a module of `preload`.
+    """Import a module that the user has named in `preload`, before any task runs.
+
+    The program's command line arrives only with its first task. A module that reads `sys.argv`
+    earlier would silently see the engine's arguments, so it is refused.
 
     Raises
     ------

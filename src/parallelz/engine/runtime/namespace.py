@@ -76,7 +76,11 @@ class Namespace(_Mapping):  # type: ignore[misc]
         return len(self._settled())
 
     def copy(self) -> dict[str, object]:
-        """Return a plain dictionary with the same names."""
+        """Return a shallow copy of the engine's variables, as a plain dictionary.
+
+        Unlike the namespace itself, the copy is no live view: assigning to it does not change
+        the engine.
+        """
         return self._settled().copy()
 
     def __or__(self, other: Any) -> Any:  # noqa: ANN401 - as that of a dict
@@ -151,7 +155,11 @@ class Main:
         _current[:] = [self]
 
     def run(self, code: str, filename: str) -> None:
-        """Run the text of a file here, and keep its lines for tracebacks."""
+        """Execute a file's source `code` with the engine's variables as its globals.
+
+        The lines are cached under `filename`, so that tracebacks show them even if this host
+        has no such file.
+        """
         linecache.cache[filename] = (len(code), None, code.splitlines(keepends=True), filename)
         exec(compile(code, filename, "exec"), self.names)
 
@@ -163,7 +171,11 @@ class Main:
         self.namespace._settled()
 
     def clear(self) -> None:
-        """Delete all names but those that existed at the start."""
+        """Reset the engine's variables to those that it had at its start.
+
+        This serves a client's request to clear the engine. It also drops the records of
+        initializers and shipped globals, whose variables are gone.
+        """
         for prepare in self.before_clear:
             prepare()
         setups.forget()
@@ -176,12 +188,20 @@ _current: list[Main] = []
 
 
 def main_module() -> Main:
-    """Return the module that tasks and cells work in."""
+    """Return this engine's `Main`, which holds its ``__main__`` module.
+
+    The variables of that module are the globals of tasks and cells, and what `push` and `pull`
+    work on. The engine must have created it already.
+    """
     return _current[0]
 
 
 def _display(*args: object, **kwargs: object) -> object:
-    """Stand in for the built-in function of IPython, which is slow to import."""
+    """Import IPython and call its `display`, which shows an object in the task's output.
+
+    This is the engine's built-in ``display``. Tasks can use that name as in a notebook, and
+    only those that do so wait for the slow import of IPython.
+    """
     current_shell()
     from IPython.display import display
 

@@ -62,7 +62,10 @@ class TruncatedText:
         return head + (cut_mark(self.cut_length) if self.cut_length else "") + tail
 
     def add(self, text: str) -> None:
-        """Append text."""
+        """Append text that a task has printed, and drop the middle if there is too much.
+
+        The cut copies everything, so it waits until the text is twice as long as its limit.
+        """
         self._kept.write(text)
         if self._kept.tell() > 2 * STREAM_LENGTH_MAX:  # rarely, because it copies all
             self._cut()
@@ -125,29 +128,49 @@ class TaskStream(io.TextIOBase):
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
-        """The encoding of the log."""
+        """The encoding of the real stream that this one replaces.
+
+        Libraries read it from `sys.stdout` to learn which characters they may print.
+        """
         return self._log.encoding
 
     def writable(self) -> bool:
-        """Return True."""
+        """Return True, because a replacement for `sys.stdout` must accept writes.
+
+        The base class would answer False to a library that checks this before it prints.
+        """
         return True
 
     def fileno(self) -> int:
-        """Return the file descriptor, for programs that a task starts."""
+        """Return the file descriptor of the real stream that this one replaces.
+
+        A task needs it for calls such as ``subprocess.run(command, stdout=sys.stdout)``.
+        """
         return self._log.fileno()
 
     @property
     def buffer(self) -> io.BufferedIOBase:
-        """A binary stream that accepts UTF-8."""
+        """A binary stream, so that ``sys.stdout.buffer.write(data)`` works in a task.
+
+        The bytes are decoded as UTF-8, and captured like printed text.
+        """
         return _BytesStream(self)
 
     def flush(self) -> None:
-        """Flush the log; captured text is returned with the result anyway."""
+        """Flush the real stream behind this one, but only while no task is running.
+
+        What a task prints is captured in memory and sent with its result, so there is nothing
+        to flush.
+        """
         if not self.is_catching and not self._log.closed:
             self._log.flush()
 
     def write(self, text: str) -> int:
-        """Write text, from any thread."""
+        """Add printed text to the running task's output; return its length.
+
+        While no task runs, the text goes to the engine's log or an attached notebook instead.
+        Any thread may call this.
+        """
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
         if not self.is_catching:
@@ -194,7 +217,11 @@ class TaskStream(io.TextIOBase):
         return True
 
     def text(self) -> str:
-        """Return the text so far, as a terminal shows it."""
+        """Return what the running task has printed so far, without consuming it.
+
+        The text is as a terminal would show it, with only the last state of a progress bar. An
+        error message can thus quote the task's last lines.
+        """
         with self._lock:
             self._sort_in()
             return self._shown.text() + self.changing.text
@@ -211,7 +238,11 @@ class TaskStream(io.TextIOBase):
         self._keep(self.changing.feed(text))
 
     def _keep(self, text: str) -> None:
-        """Add text that can no longer change to the live output and the shown text."""
+        """Record printed text that is final, unlike a progress bar that may be redrawn.
+
+        It goes into the next update that the client gets while the task runs, as far as that
+        has room, and into the text that is returned with the result.
+        """
         if not text:
             return
         if live := text[: self._live_room]:
@@ -222,7 +253,11 @@ class TaskStream(io.TextIOBase):
         self._shown.add(text)
 
     def disown(self, lock: threading.RLock) -> None:
-        """Stop capturing, in a process that a task has forked; `lock` replaces the old lock."""
+        """Write to the real stream instead of capturing, in a process that a task has forked.
+
+        Nobody would collect what such a child captures. `lock` replaces the inherited lock,
+        which a thread of the parent may have held at the fork.
+        """
         self._lock, self.descriptor = lock, None
         self.write_idle = self._log.write
         self.is_catching = False
@@ -287,7 +322,11 @@ def _encode_shown(item: dict[str, object], room: int = DISPLAYS_BYTES_MAX) -> by
 
 
 def _encode_note(text: str, item: Mapping[str, object]) -> bytes:
-    """Encode a message that replaces a displayed object."""
+    """Return a plain-text display with this `text`, encoded as msgpack for the client.
+
+    The user sees it in place of a displayed `item` that is too large or cannot be sent. It
+    keeps the item's cell number, if there is one.
+    """
     note: dict[str, object] = {"data": {"text/plain": sendable_text(text)}, "metadata": {}}
     if "execution_count" in item:
         note["execution_count"] = item["execution_count"]
@@ -295,11 +334,15 @@ def _encode_note(text: str, item: Mapping[str, object]) -> bytes:
 
 
 class RunningTask(Protocol):
-    """The task whose output is captured."""
+    """What the capture of output must know about a task: its id and its attempt.
+
+    Output that is sent while the task runs carries both, so that it is matched to the right
+    attempt of the right task.
+    """
 
     @property
     def task_id(self) -> TaskId:
-        """The id of the task."""
+        """The id of the running task, which labels the output that is sent while it runs."""
 
     @property
     def run(self) -> int:
@@ -307,10 +350,11 @@ class RunningTask(Protocol):
 
 
 class TaskOutput:
-    """All output of the running task.
+    """Collects what the running task prints, displays, logs and publishes, for its client.
 
     There is one object per process. The thread that runs a task calls `begin` before it and
-    `end` after it. Other threads may write at any time.
+    `end` after it, which returns the output to send with the result. Other threads may write at
+    any time.
 
     Attributes
     ----------
@@ -382,7 +426,12 @@ class TaskOutput:
 
     @contextlib.contextmanager
     def capturing(self, files: Sequence[int], *, copies_prints: bool = False) -> Iterator[None]:
-        """Capture the descriptors 1 and 2 in these two files; without files, do nothing."""
+        """Redirect the descriptors 1 and 2 to these two `files` during the block.
+
+        What C libraries and subprocesses write then becomes part of a task's output. With
+        `copies_prints`, the files also get what Python code prints, so that it survives a
+        crash. Without files, do nothing.
+        """
         if not files:
             yield
             return
@@ -403,7 +452,10 @@ class TaskOutput:
             self.read_descriptors(is_last=True)
 
     def read_descriptors(self, *, is_last: bool = False) -> bool:
-        """Take what programs and C libraries have written; return whether there was any.
+        """Add what subprocesses and C code have written to the running task's output.
+
+        Such text bypasses `sys.stdout` and `sys.stderr`, and waits in files until this is
+        called. Return whether there was any.
 
         Parameters
         ----------
@@ -419,7 +471,11 @@ class TaskOutput:
         return has_read
 
     def last_lines(self) -> str:
-        """Return a quotation of the running task's last lines; "" if it has written none."""
+        """Return the running task's last lines on stdout and stderr; "" if there are none.
+
+        They are formatted as a note for the error of a failed subprocess, because they often
+        say why it failed.
+        """
         self.read_descriptors()
         return quote([self.stdout.text(), self.stderr.text()])
 
@@ -462,7 +518,11 @@ class TaskOutput:
             self.stdout.write_idle, self.stderr.write_idle, self._diverted = before
 
     def disown(self) -> None:
-        """Stop capturing in a process that the task has forked; write to the real streams."""
+        """Write to the real streams instead of capturing, in a process that a task has forked.
+
+        Only the engine sends output to the client, so text that the child captured would be
+        lost. The lock is replaced, because a thread of the parent may have held it.
+        """
         # A thread that does not exist in this process may have held the lock.
         self._lock = threading.RLock()
         for stream in (self.stdout, self.stderr):
@@ -470,7 +530,11 @@ class TaskOutput:
         self._diverted = self._task = None
 
     def begin(self, task: RunningTask) -> None:
-        """Start to capture output for this task."""
+        """Start to collect what is printed and displayed as the output of this task.
+
+        Call this just before the task runs, and `end` afterwards to get the output for its
+        client. Between tasks, printed text goes to the engine's log.
+        """
         self._task = task
         self.stdout.is_catching = self.stderr.is_catching = True
 
@@ -481,14 +545,17 @@ class TaskOutput:
             self.on_news()
 
     def add_display(self, item: dict[str, object], display_id: str = "") -> None:
-        """Keep a displayed object; after `DISPLAYS_COUNT_MAX` only count them.
+        """Add an object that the task has displayed, such as a figure, to its output.
 
-        A note replaces one that does not fit into `DISPLAYS_BYTES_MAX`.
+        After `DISPLAYS_COUNT_MAX` objects, further ones are only counted. A note replaces one
+        that does not fit into `DISPLAYS_BYTES_MAX`.
 
         Parameters
         ----------
+        item
+            The object's representations by MIME type, and their metadata.
         display_id
-            A name for `change_display`.
+            A name by which `change_display` can update it later.
         """
         with self._lock:
             if self._task is None and self._diverted is not None:
@@ -506,7 +573,11 @@ class TaskOutput:
                 self._displays_cut += 1
 
     def change_display(self, item: dict[str, object], display_id: str) -> None:
-        """Replace a display, if there is one with this id."""
+        """Replace the object that the task has displayed as `display_id` with `item`.
+
+        This implements IPython's `update_display`, which redraws a plot or progress bar in
+        place. An unknown id is ignored.
+        """
         with self._lock:
             place = self._display_places.get(display_id)
             if place is not None:
@@ -521,12 +592,19 @@ class TaskOutput:
 
     @property
     def task_id(self) -> TaskId | None:
-        """The task whose output is captured."""
+        """The id of the running task, whose output is being captured; None between tasks.
+
+        The debugger reads it to learn which task has reached a breakpoint.
+        """
         task = self._task
         return None if task is None else task.task_id
 
     def clear_displays(self, *, wait: bool) -> None:
-        """Forget what the task has displayed; with `wait`, only at its next display."""
+        """Remove the objects that the task has displayed, for IPython's `clear_output`.
+
+        With `wait`, they stay until the next object is displayed, so that an animation does not
+        flicker. Printed text is kept.
+        """
         with self._lock:
             if self._task is None:
                 if self._diverted is not None:
@@ -594,7 +672,11 @@ class TaskOutput:
 
     @property
     def is_used(self) -> bool:
-        """Whether there is any output that `end` will return."""
+        """Whether the task has printed, displayed, logged or published anything.
+
+        A warning or measurement from `add_facts` counts, too. If there is nothing, `end`
+        returns None, and the result travels without output.
+        """
         return bool(
             self.stdout.is_used
             or self.stderr.is_used
@@ -605,14 +687,22 @@ class TaskOutput:
         )
 
     def pause(self) -> None:
-        """Stop capturing output after a task, but keep what was captured for `end`."""
+        """Stop capturing output after a task, but keep what was captured for `end`.
+
+        This takes no lock and builds no result, so it is cheap enough for the loop over very
+        short tasks that have printed nothing.
+        """
         # Without the lock, which would take as long as a short task.
         self.stdout.is_catching = self.stderr.is_catching = False
         self._task = None
         self._has_news = False
 
     def end(self) -> Outputs | None:
-        """Stop capturing; return the output of the task, or None if there is none."""
+        """Stop capturing, and return the task's output to send with its result.
+
+        That is its printed text, displays, published data and log records, or None if it has
+        produced nothing. The next task starts with empty output.
+        """
         self.pause()
         if not self.is_used:
             return None

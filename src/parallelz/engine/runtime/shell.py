@@ -24,7 +24,10 @@ CELLS_COUNT_MAX = 1000  # for tracebacks and `In`
 
 
 class TaskDisplayPublisher(DisplayPublisher):
-    """Adds displayed objects to the output of the running task."""
+    """Receives what a task passes to IPython's `display`, and adds it to the task's output.
+
+    An engine has no screen, so figures and tables travel to the client, which shows them.
+    """
 
     def publish(
         self,
@@ -36,7 +39,11 @@ class TaskDisplayPublisher(DisplayPublisher):
         update: bool = False,
         **options: Any,  # noqa: ANN401
     ) -> None:
-        """Keep a MIME bundle, or replace an earlier one."""
+        """Add an object that IPython's `display` was given to the running task's output.
+
+        `data` has its representations by MIME type. With `update`, it replaces the earlier
+        object whose ``display_id`` is in `transient`.
+        """
         item = {"data": data, "metadata": metadata or {}}
         display_id = str((transient or {}).get("display_id", ""))
         if update:
@@ -45,15 +52,26 @@ class TaskDisplayPublisher(DisplayPublisher):
             output.add_display(item, display_id)
 
     def clear_output(self, wait: bool = False) -> None:  # noqa: FBT001, FBT002 - IPython's signature
-        """Forget what the task has displayed."""
+        """Remove the objects that the task has displayed, when it calls `clear_output`.
+
+        With `wait`, they stay until the next object is displayed, so that an animation does not
+        flicker.
+        """
         output.clear_displays(wait=wait)
 
 
 class TaskDisplayHook(DisplayHook):
-    """Adds the value of the last expression to the output of the running task."""
+    """Captures the value of a cell's last expression, instead of printing it on the engine.
+
+    The value becomes part of the task's output, so the client can show it as IPython's
+    ``Out[n]``.
+    """
 
     def write_output_prompt(self) -> None:
-        """Write no prompt, because the client does."""
+        """Suppress the ``Out[n]:`` that IPython would print before the value of a cell.
+
+        It would end up in the task's stdout, and the client writes its own prompt.
+        """
 
     def write_format_data(self, format_dict: Any, md_dict: Any = None) -> None:  # noqa: ANN401 - IPython's signature
         """Store the formatted value of a cell's last expression in the task's output."""
@@ -86,7 +104,11 @@ class RecentCells(CachingCompiler):
     """Keeps the source lines of the latest cells only, for tracebacks."""
 
     def cache(self, transformed_code: str, number: int = 0, raw_code: str | None = None) -> str:
-        """Return the file name of a cell and keep its source lines."""
+        """Store a cell's source for tracebacks, and return the file name made up for it.
+
+        Unlike IPython's method, this drops the oldest cell after `CELLS_COUNT_MAX`, so that an
+        engine that runs for weeks does not keep growing.
+        """
         name = super().cache(transformed_code, number, raw_code)
         cells = vars(self).setdefault("_filename_map", {})  # IPython 7 has none
         cells[name] = cells.pop(name, number)  # moves it to the end
@@ -98,7 +120,11 @@ class RecentCells(CachingCompiler):
 
 
 class EngineShell(InteractiveShell):
-    """A shell that raises the error of a cell to its caller instead of printing it."""
+    """The IPython shell that runs code which clients send as text, as with ``%px``.
+
+    It raises the error of a cell instead of printing it, so that the task fails and the client
+    gets the error. Displayed objects go into the task's output.
+    """
 
     compiler_class = RecentCells
 
@@ -119,7 +145,11 @@ class EngineShell(InteractiveShell):
             self.profile_dir = ProfileDir(location=self._own_dir.name)
 
     def init_user_ns(self) -> None:
-        """Leave `open` alone, because that of IPython would appear in tracebacks."""
+        """Add IPython's variables to the engine's namespace, except for its own `open`.
+
+        IPython wraps that built-in function, and the wrapper would appear in the tracebacks of
+        tasks. An `open` that the user has defined is kept.
+        """
         before = self.user_ns.get("open")
         super().init_user_ns()  # type: ignore[no-untyped-call]
         if before is None:
@@ -128,7 +158,11 @@ class EngineShell(InteractiveShell):
             self.user_ns["open"] = before
 
     def run(self, code: str, *, silent: bool = False) -> None:
-        """Run a cell and raise its error; a `silent` cell does not keep its value."""
+        """Run a client's `code` as an IPython cell, and raise its error so that the task fails.
+
+        IPython itself would only print the error. A `silent` cell does not keep its value, and
+        stays out of the history.
+        """
         if "_oh" not in self.user_ns:  # the namespace was cleared
             self.init_user_ns()
         result = self.run_cell(code, store_history=not silent, silent=silent)  # type: ignore[no-untyped-call]
@@ -139,7 +173,11 @@ class EngineShell(InteractiveShell):
             raise error
 
     def end_task(self) -> None:
-        """Do what IPython does after a cell, such as displaying open figures."""
+        """Trigger IPython's ``post_execute`` after a task, which displays its open figures.
+
+        A task that calls a function is no cell, so IPython would not do that itself. Figures
+        that the task has returned are closed first, so that they do not appear twice.
+        """
         close_returned()
         self.events.trigger("post_execute")
         self.print_errors(None)
@@ -158,7 +196,12 @@ class EngineShell(InteractiveShell):
         return {}
 
     def print_errors(self, raised: BaseException | None) -> None:
-        """Print errors that did not end the cell, such as those of ``%run``."""
+        """Print the errors that IPython has caught without ending the cell, as ``%run`` does.
+
+        This shell stores errors instead of showing them, so these would otherwise be lost.
+        `raised` is the error that did end the cell. It is skipped, because the client gets it
+        as an exception.
+        """
         errors, self._errors = self._errors, []
         for error in errors:
             if error is not None and error is not raised:
@@ -170,17 +213,29 @@ class EngineShell(InteractiveShell):
             raise UsageError(f"engines have no screen for {gui}: use %matplotlib inline")
 
     def ask_exit(self) -> NoReturn:
-        """End the cell with SystemExit, which does not end the engine."""
+        """Raise SystemExit when a cell calls ``exit()`` or ``quit()``.
+
+        IPython would ask its shell to close. Here only the cell's task fails, and the engine
+        keeps running.
+        """
         raise SystemExit
 
     def forget(self) -> None:
-        """Forget what earlier cells displayed and raised."""
+        """Empty IPython's history and its cache of cell values, such as ``Out`` and ``_``.
+
+        This is part of clearing the engine's namespace. Otherwise IPython would keep these
+        objects in memory.
+        """
         self.displayhook.flush()  # type: ignore[no-untyped-call]
         if self.history_manager is not None:
             self.history_manager.reset(new_session=False)
 
     def forget_old_inputs(self) -> None:
-        """Forget the text of all but the latest cells."""
+        """Drop the source of the cell that has just left the latest `CELLS_COUNT_MAX`.
+
+        Call this after each cell. IPython keeps all inputs in ``In`` and ``_i<n>``, so an
+        engine that runs for weeks would keep growing.
+        """
         history = self.history_manager
         if history is not None:
             # Would wait for a history file that is never written.
@@ -195,7 +250,11 @@ class EngineShell(InteractiveShell):
 
 
 def make_shell(module: ModuleType, names: dict[str, object]) -> EngineShell:
-    """Create a shell that works in the engine's namespace and writes no files."""
+    """Create the IPython shell that runs clients' cells, and handles `display` in tasks.
+
+    `module` is the engine's ``__main__`` and `names` are its variables, which cells thus share
+    with tasks. The shell writes no history file and uses no colours.
+    """
     config = Config()
     config.HistoryManager.enabled = False
     config.InteractiveShell.colors = "nocolor"

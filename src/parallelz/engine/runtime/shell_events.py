@@ -65,7 +65,11 @@ class TaskEvents:
             self._after_task.pop()
 
     def _has_effect(self) -> bool:
-        """Return whether an open figure or a user's callback needs ``post_execute``."""
+        """Return whether IPython's event ``post_execute`` is still needed after tasks.
+
+        It is while a figure is open, or a callback other than those for figures is registered.
+        Otherwise the event is skipped, because it takes much longer than a tiny task.
+        """
         open_figures = getattr(sys.modules.get("matplotlib.pyplot"), "get_fignums", list)
         homes = (getattr(k, "__module__", "") for k in self._shell.events.callbacks[_EVENT])
         return bool(open_figures()) or not all(

@@ -12,13 +12,21 @@ RUNNER_FILE = str(Path(PACKAGE_DIR, "engine", "tasks", "runner.py"))
 
 
 def files_to_skip() -> list[str]:
-    """Return the directories, besides ours, whose frames do not interest users."""
+    """Return the directories to hide in a task's traceback, besides that of parallelz.
+
+    That is IPython's directory, if it has been imported. Its frames only run the user's code,
+    and would distract from the error.
+    """
     ipython = sys.modules.get("IPython")
     return [] if ipython is None else [str(Path(ipython.__file__ or "").parent)]
 
 
 def is_ours(frame: FrameType) -> bool:
-    """Return whether a frame belongs to parallelz or IPython."""
+    """Return whether a stack frame runs code of parallelz or IPython, not of the user.
+
+    The debugger does not stop in such frames, and tracebacks start after them, so that users
+    see their own code.
+    """
     return frame.f_code.co_filename.startswith((PACKAGE_DIR, *files_to_skip()))
 
 
@@ -36,7 +44,11 @@ def is_below_task(frame: FrameType | None) -> bool:
 
 
 def users_part(trace: TracebackType | None) -> TracebackType | None:
-    """Return the traceback from the first frame of the user on; None if there is none."""
+    """Return a traceback without its leading frames of parallelz and IPython.
+
+    An error report or the debugger then starts in the user's own code. Return None if no other
+    frame is left.
+    """
     while trace is not None and is_ours(trace.tb_frame):
         trace = trace.tb_next
     return trace

@@ -84,12 +84,15 @@ def lead_job(*, passes_signals: bool) -> int:
 def drain_delay_s(drain_after_s: float | None, drain_s: float) -> float | None:
     """Return in how many seconds the engines of this job must stop taking tasks; None: never.
 
+    Their running tasks can then finish before the batch system ends the job at its time limit.
+    If Slurm reports the end of the job, that counts instead of `drain_after_s`.
+
     Parameters
     ----------
     drain_after_s
-        From the start of the job, by the walltime that it has asked for. None: unknown.
+        When to stop, counted from the job's start, by its requested walltime. None: unknown.
     drain_s
-        How long before the end of the job.
+        How long before the end of the job to stop.
     """
     age_s, left_s = _job_age_s(), _slurm_end_s() - time.time()
     if left_s > 0:  # Slurm also knows the limits of partitions
@@ -108,7 +111,11 @@ def note_out_of_time(log_dir: Path | None) -> None:
 
 
 def _job_age_s() -> float:
-    """Return for how long the job's script has run: as this process, or as an ancestor."""
+    """Return how many seconds ago the script of this batch job started.
+
+    The job's time limit counts from then, which may be long before the engines start. The
+    script is the oldest ancestor whose environment names the same job, or else this process.
+    """
     script, name = descendants.find(os.getpid()), job_name(os.environ)
     while script and name and job_name(descendants.variables_of(script.parent)) == name:
         if (
@@ -120,7 +127,11 @@ def _job_age_s() -> float:
 
 
 def _slurm_end_s() -> float:
-    """Return the Unix time at which Slurm will end this job; 0 if that is unknown."""
+    """Return the Unix time at which Slurm will end this job; 0 if that is unknown.
+
+    The engines must stop taking tasks in time before that. It comes from
+    ``SLURM_JOB_END_TIME``, or from ``squeue`` if Slurm is too old to set that.
+    """
     text = os.environ.get("SLURM_JOB_END_TIME", "")  # since Slurm 23.02
     if not text and (job_id := os.environ.get("SLURM_JOB_ID")):
         with contextlib.suppress(OSError, subprocess.TimeoutExpired):

@@ -68,7 +68,11 @@ OTHER_FILES_COUNT = 64  # that a supervisor may need besides crash logs
 
 
 class Plan(NamedTuple):
-    """The settings with which a supervisor starts every engine."""
+    """The settings with which a supervisor starts every engine, including replacements.
+
+    They say how to reach the controller (`info`), where to log, which options the user has
+    chosen, and how many engines share the host's cores.
+    """
 
     info: ConnectionInfo
     log_dir: Path | None = None  # for a log per engine; None: they use the supervisor's output
@@ -137,7 +141,11 @@ class Child(msgspec.Struct, eq=False):
 
     @property
     def was_killed(self) -> bool:
-        """Whether the supervisor has sent SIGKILL to this engine."""
+        """Whether the supervisor itself has sent SIGKILL to this engine.
+
+        If so, its death must not be blamed on the system running out of memory, which uses the
+        same signal.
+        """
         return SIGKILL in self._sent
 
     def poll(self) -> int | None:
@@ -151,7 +159,10 @@ class Child(msgspec.Struct, eq=False):
         return end.code
 
     def wait(self) -> None:
-        """Wait for the process to end."""
+        """Block until the engine's process has exited, and reap it so that no zombie stays.
+
+        There is no timeout, so kill the engine first. Its exit code is discarded.
+        """
         children.reap(self.pid, waits=True)
 
     def end(self, reason: str, now_s: float, grace_s: float = 0.0) -> None:
@@ -166,24 +177,40 @@ class Child(msgspec.Struct, eq=False):
         self.kill_if_due(now_s)
 
     def ask_to_end(self) -> None:
-        """Send SIGTERM, marked so that the engine knows that it is not from a task."""
+        """Ask the engine to exit: mark it as leaving in its crash log, and send SIGTERM.
+
+        Without the mark, a busy engine ignores the signal, because its own task may have sent
+        it to the whole process group.
+        """
         self.started.enter(Phase.LEAVING)
         self.signal(signal.SIGTERM)
 
     def kill_if_due(self, now_s: float) -> None:
-        """Send SIGKILL if the grace period is over."""
+        """Send SIGKILL to an engine that was asked to exit, once its grace period is over.
+
+        The supervisor's loop calls this regularly, so that a stuck task cannot keep the engine
+        alive. `now_s` is the monotonic time.
+        """
         if now_s >= self.kill_due_s:
             self.kill_due_s = math.inf
             self.signal(SIGKILL)
 
     def signal(self, number: int) -> None:
-        """Send a signal. The pid is safe to use, because the process was not reaped yet."""
+        """Send the signal `number` to the engine's process, and remember that it was sent.
+
+        The record later tells a death that the supervisor caused from a crash. The pid is safe
+        to use, because the process has not been reaped yet.
+        """
         self._sent.append(number)
         with contextlib.suppress(ProcessLookupError):
             send_signal(self.pid, number)
 
     def programs(self, tree: ProcessTree) -> list[descendants.Process]:
-        """Return all processes that this engine's tasks have started, including daemons."""
+        """Return all processes that this engine's tasks have started, including daemons.
+
+        The supervisor ends them when the engine dies, so that they do not run alongside a retry
+        of their task. `tree` is a snapshot of the host's processes.
+        """
         return tree.family(self.pid, self.session_id, self._started_s - descendants.tick_s())
 
     def last_words(self, log_dir: Path | None) -> str:
@@ -230,7 +257,11 @@ def cause_of(code: int) -> str:
 
 
 def allow_files_for(count: int) -> None:
-    """Raise the limit of open files so that `count` engines fit, or raise ClusterError."""
+    """Raise this process's limit of open files so that it can supervise `count` engines.
+
+    The supervisor holds descriptors for each engine's crash log and captured output. If the
+    system allows too few, raise ClusterError with advice, before any engine starts.
+    """
     needed_count = 2 * count + OTHER_FILES_COUNT
     allow_open_files(needed_count + 2 * count)  # see `Plan.output_files`
     if open_files_max() < needed_count:
@@ -278,7 +309,15 @@ def become_engine(
     started: CrashLog,
     files: Sequence[int],
 ) -> NoReturn:
-    """Run an engine in a process that has just been forked, and exit."""
+    """Turn a process that has just been forked into an engine, run it, and exit.
+
+    First undo what it has inherited: reset signal handlers and random seeds, and set the
+    variables of its `slot`, such as its GPUs. It exits with `os._exit`, so the parent's cleanup
+    does not run.
+
+    `alive_fd` is a pipe that breaks when the supervisor exits, `started` is the engine's crash
+    log, and `files` capture its stdout and stderr.
+    """
     code = 1
     try:
         inherited = () if inheriting.program is None else USER_SIGNALS
@@ -300,7 +339,11 @@ def become_engine(
 
 
 def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True) -> Child:
-    """Start an engine as a program, with this environment and working directory.
+    """Start an engine as a new Python process, and return the supervisor's record of it.
+
+    This is slower than a fork, but is safe on any system, and when the supervisor has threads.
+    The engine gets this environment and working directory, and the variables of its `slot`.
+    `alive_fd` is a pipe that breaks when the supervisor exits.
 
     Raises
     ------
@@ -332,7 +375,11 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
 
 
 def log_path(log_dir: Path, name: str) -> Path:
-    """Return the path of an engine's log; its name is usually its pid."""
+    """Return the path of an engine's log file, ``ipenginez-<name>.log`` in `log_dir`.
+
+    `name` is the engine's pid, or is made from its MPI rank. The supervisor finds the same
+    file, to add a dead engine's last output or to quote why its startup failed.
+    """
     return log_dir / f"ipenginez-{name}.log"
 
 
@@ -345,12 +392,16 @@ def run_engine(
     *,
     log_name: str = "",
 ) -> int:
-    """Run an engine in this process; return the exit status.
+    """Set up this process as an engine, and run tasks until it stops; return the exit status.
+
+    Forked engines, spawned ones and MPI ranks all end up here. This redirects their output, and
+    limits the threads of their libraries to their share of the cores.
 
     Parameters
     ----------
     alive_fd, started, output_files
-        The supervisor's means of monitoring the engine. None: it has no supervisor.
+        A pipe that breaks when the supervisor exits, the crash log that it reads if the engine
+        dies, and the files that capture stdout and stderr. None: there is no supervisor.
     log_name
         Name of its log. "": its pid.
     """
@@ -411,12 +462,18 @@ def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) 
 def core_variables(
     plan: Plan, given: Mapping[str, str], *, has_supervisor: bool
 ) -> dict[str, str]:
-    """Return the variables that limit the libraries of an engine to its share of the cores.
+    """Return environment variables, such as OMP_NUM_THREADS, for an engine's share of cores.
+
+    Without them, libraries such as numpy would start a thread per core in every engine, and
+    overload the host.
 
     Parameters
     ----------
     given
-        The environment with which it was started.
+        The environment with which the engine was started. The user's limits in it stay, unless
+        the option `threads` is set.
+    has_supervisor
+        Whether it has one. Only then are the engines of other supervisors counted, too.
     """
     options = plan.options
     count = options.threads or options.core_share

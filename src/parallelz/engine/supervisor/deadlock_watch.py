@@ -39,14 +39,17 @@ class Watched(Protocol):
 
 
 class DeadlockWatch:
-    """Kills a worker if all threads of its task wait for each other in two checks in a row.
+    """Kills a forked worker whose task waits for a thread that does not exist there.
 
-    If a signal handler could end the wait, the engine gets `SIGNAL_WAIT_MAX_S`.
+    A fork lacks the other threads of the user's program, so such a task would hang forever. A
+    worker counts as stuck if all threads of its task are in the same endless waits in two
+    checks in a row. If a signal handler could end the wait, it gets `SIGNAL_WAIT_MAX_S`.
 
     Parameters
     ----------
     resources
-        Those of the program. None: the workers are not the forks of a map.
+        What the program had at the fork, such as threads. None: the workers are not the forks
+        of a map, and are not checked.
     own_thread_count
         How many threads of each worker stay awake whatever its task does.
     """
@@ -57,7 +60,12 @@ class DeadlockWatch:
         self._waits: dict[int, tuple[list[str], float]] = {}  # and since when, by pid
 
     def tick(self, children: Iterable[Watched], now_s: float) -> float:
-        """Check the workers for deadlocks if a check is due; return when the next one is."""
+        """Kill the workers that are deadlocked; return the monotonic time of the next check.
+
+        A worker is a fork, and its task may wait forever for a thread that only the user's
+        program has. The parent's loop may call this at any time, but it checks only once per
+        second.
+        """
         if now_s >= self._due_s:
             self._due_s = now_s + PERIOD_S
             before, self._waits = self._waits, {}

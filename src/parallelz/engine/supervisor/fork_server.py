@@ -179,7 +179,11 @@ class ForkServer:
         return ours
 
     def fork(self, plan: Plan, slot: Slot, *, is_replacement: bool = False) -> Child | None:
-        """Start an engine with the preloaded modules; return None if there is no server."""
+        """Have the fork server start an engine, which inherits its preloaded modules.
+
+        Return the supervisor's record of the engine. Return None if there is no server or it
+        has exited; the caller must then start the engine in another way.
+        """
         if self._channel is None:
             return None
         child = Child(new_session_id(), 0, slot, CrashLog(), plan.output_files())
@@ -235,7 +239,12 @@ class _Server:
         self._environment: dict[str, str] = {}  # with which they were imported
 
     def run(self, named: list[str], libraries: list[str]) -> None:
-        """Import the modules, and then fork engines until this process is killed."""
+        """Preload the modules, and then fork an engine for each request of the supervisor.
+
+        `named` are the modules that the user has asked for, and `libraries` are common ones,
+        such as numpy. Return if an import or a fork fails, if the supervisor is gone, or if a
+        module has changed on disk, so that a replacement would run old code.
+        """
         die_with_parent()
         redirect(0)
         for number in (SIGCHLD, signal.SIGTERM):

@@ -35,7 +35,11 @@ class MemoryWatch:
         self._killed_s = -math.inf
 
     def tick(self, children: Collection[Child], now_s: float) -> float:
-        """Kill the engines that use too much; return when this must be called again."""
+        """Kill the engines that, with their subprocesses, use more memory than the limit.
+
+        The supervisor's loop calls this, and it measures at most twice per second. Return the
+        monotonic time of the next check, or infinity if there is no limit.
+        """
         if now_s >= self._due_s:
             self._due_s = now_s + CHECK_PERIOD_S
             self._count_kills(now_s)
@@ -51,7 +55,12 @@ class MemoryWatch:
             self._kill_count, self._killed_s = count, now_s
 
     def cause(self, child: Child, code: int, now_s: float) -> str:
-        """Return why an engine has ended; set its `killed_bytes` if memory has run out."""
+        """Return a text for the user that says why an engine has exited with `code`.
+
+        A SIGKILL that the supervisor did not send is blamed on lack of memory if the kernel has
+        recently killed a process for that. Then `child.killed_bytes` is set to the memory that
+        its task used.
+        """
         self._count_kills(now_s)
         if code != -SIGKILL or child.was_killed or not self._unexplained_count:
             return child.cause(code)

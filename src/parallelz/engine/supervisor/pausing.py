@@ -16,9 +16,10 @@ from parallelz.system.processes.descendants import Process
 
 
 class Pauser:
-    """Stops and continues engines whenever the user's program stops and continues.
+    """Stops and continues a pool's engines together with the user's program, as at Ctrl-Z.
 
-    If `program_pid` is None, engines are never paused.
+    The terminal cannot stop them itself, because they run in another session. If `program_pid`
+    is None, engines are never paused.
     """
 
     def __init__(self, program_pid: int | None) -> None:
@@ -46,6 +47,10 @@ class Pauser:
         return EnginesPaused(self._announced_until_s - since_s)
 
     def resume(self) -> None:
-        """Continue all processes that were stopped."""
+        """Continue the engines, and their subprocesses, that were paused with the program.
+
+        This is needed when the program continues after Ctrl-Z, and before a shutdown, because a
+        stopped engine cannot handle SIGTERM.
+        """
         job_control.resume(self._stopped.values())
         self._stopped.clear()

@@ -92,7 +92,11 @@ BUSY_PAUSE_MAX_S = 1.0  # if the last engines died in their first task
 
 
 class _Successor(NamedTuple):
-    """When to start the replacement of a dead engine."""
+    """A pending replacement for a dead engine, which starts at the monotonic time `start_s`.
+
+    It inherits the dead engine's `slot`, which is its number and GPUs, and its `backoff`, so
+    that engines that keep crashing are restarted less and less often.
+    """
 
     start_s: float
     backoff: Backoff
@@ -219,7 +223,12 @@ class Supervisor:
         return self._exit_code
 
     def _watch(self, link: PeerLink[ToSupervisor], waker: Waker) -> None:
-        """Obey orders and report deaths, until no engine is left or the supervisor must end."""
+        """Run the supervisor's main loop, until no engine is left or it is told to stop.
+
+        The loop obeys the controller's orders from `link`, enforces deadlines and memory
+        limits, and reports and replaces dead engines. `waker` interrupts its wait when a signal
+        arrives.
+        """
         heard = self._orders_fd
         poller = PeerPoller(link, waker, *(() if heard is None else (heard,)))
         while True:
@@ -274,13 +283,22 @@ class Supervisor:
         return not self._stop_reason
 
     def _may_wait(self) -> bool:
-        """Return whether the depot still has time to move its results to other hosts."""
+        """Return whether the supervisor may keep waiting for its depot during a shutdown.
+
+        The depot is the process that holds this host's large results, and it moves them
+        elsewhere before it exits. After an order to stop, it shares one grace period with the
+        engines, which begins at the first call.
+        """
         if self._stop_reason:
             self._stopped_s = min(self._stopped_s, time.monotonic())
         return time.monotonic() < self._stopped_s + self._plan.options.engine_grace_s
 
     def _is_done(self, link: PeerLink[ToSupervisor], now_s: float) -> bool:
-        """Return whether no engine is left and the controller, if there is one, knows why."""
+        """Return whether the supervisor may exit, because no engine is running or pending.
+
+        After a crash it first waits a few seconds for a connection to the controller, so that
+        the cause of the death can be reported.
+        """
         if self._children or self._successors:
             return False
         return link.welcome is not None or now_s >= self._ack_by_s
@@ -377,7 +395,11 @@ class Supervisor:
         return due_s
 
     def _reap(self) -> list[tuple[Child, int]]:
-        """Return the engines that have ended since the last call, with their exit codes."""
+        """Remove the engines that have exited, and return each with its exit code.
+
+        This also ends the subprocesses that their tasks have left behind, so that a retry of a
+        task does not run alongside them.
+        """
         ended = []
         for child in list(self._children.values()):
             code = child.poll()
@@ -437,7 +459,12 @@ class Supervisor:
     def _report(
         self, child: Child, cause: str, code: int, link: PeerLink[ToSupervisor]
     ) -> None:
-        """Tell the controller that an engine has died, with the results from its crash log."""
+        """Tell the controller that an engine has died, and the `cause` to show to the user.
+
+        The engine's crash log is memory that it shared with the supervisor. The message takes
+        from it which tasks had started, and the results that may not have been sent, so that
+        finished work is not lost. `code` is the exit code.
+        """
         started = child.started
         finished: list[TaskFinished] = []
         buffers: list[Buffer] = []
@@ -465,7 +492,12 @@ class Supervisor:
         return Leases(directory).take(ref)
 
     def _end_children(self, waker: Waker) -> None:
-        """End all engines: with SIGTERM, and after a grace period with SIGKILL."""
+        """End all engines at shutdown: with SIGTERM, and after a grace period with SIGKILL.
+
+        Block until they have exited, so that none outlives the supervisor. If a batch system
+        has sent SIGTERM, there is no deadline, because it kills the job itself. `waker`
+        interrupts the wait when a signal arrives.
+        """
         self._pauser.resume()
         if self._depot is not None:
             self._depot.ask_to_leave()
@@ -497,7 +529,13 @@ class Supervisor:
         return fork(self._plan, slot, self._alive_fd, self._kept_fd, self._children.values())
 
     def _has_successor(self, child: Child, code: int) -> bool:
-        """Return whether to replace an engine that has ended."""
+        """Return whether to start a replacement for an engine that has exited with `code`.
+
+        One that used too much memory or leaked it is always replaced. Others are replaced if
+        the option `restart` is on and nobody asked them to leave. That excludes cases where the
+        next would fail alike: the controller refused it, or no engine has ever got through its
+        startup.
+        """
         phase = child.started.phase
         self._can_start = self._can_start or phase is not Phase.STARTING
         if child.is_over_limit or (phase is Phase.LEAKING and not child.end_reason):
@@ -508,7 +546,12 @@ class Supervisor:
         return self._plan.options.restart and is_unasked and can_start
 
     def _start_what_is_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
-        """Start replacements whose pause is over; return when the next one is due."""
+        """Start the replacements of dead engines whose backoff is over.
+
+        A dead depot, the process that serves this host's large results, is replaced too. Return
+        the monotonic time at which the next engine is due, or infinity, so that the main loop
+        knows how long it may sleep.
+        """
         if self._depot is not None:
             self._depot.replace_if_dead(now_s, self._alive_fd)
         for due in [due for due in self._successors if due.start_s <= now_s]:

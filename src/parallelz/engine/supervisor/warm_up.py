@@ -16,7 +16,11 @@ from parallelz.transport.sockets import peer_info
 
 
 def warm_up(info: ConnectionInfo) -> None:
-    """Import modules and fill caches that every engine needs, before the engines are forked."""
+    """Import modules and fill caches that every engine needs, before the engines are forked.
+
+    The engines inherit this work from the supervisor, so they start faster and share its
+    memory. `info` tells which transport to the controller they will need.
+    """
     importlib.import_module("parallelz.engine.tasks.builtin_tasks")
     if not endpoint_for(info).unix_socket_path:
         importlib.import_module("parallelz.transport.zmq_client")

@@ -92,7 +92,11 @@ class ActorTable:
         raise self._ended.get(actor_id, unknown).with_traceback(None)
 
     def end(self, actor_id: TaskId, error: BaseException | None = None) -> None:
-        """Forget an actor, which was closed or whose factory has raised an error."""
+        """Remove an actor that was closed or could not be created, and tell the controller.
+
+        Later calls of the actor raise `error`, which is what its constructor raised, or else an
+        error that says that it is closed.
+        """
         self._ended.pop(actor_id, None)
         if (actor := self.open.pop(actor_id, None)) is not None:
             closed = RuntimeError(

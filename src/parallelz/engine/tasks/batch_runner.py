@@ -64,12 +64,20 @@ class LastTask(NamedTuple):
 
 
 def _is_large(pickled: Pickled | None) -> bool:
-    """Return whether a pickled result is large enough to stay on this host, if asked to."""
+    """Return whether a pickled result has at least `INLINE_BYTES_MAX` bytes.
+
+    If its task has ``keep=True``, such a result stays on the engine's host instead of being
+    sent, and so the task needs a report of its own.
+    """
     return isinstance(pickled, list) and sum(map(len, pickled)) >= INLINE_BYTES_MAX
 
 
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
-    """Return whether a result is a float or a 64-bit integer, which is stored unpickled."""
+    """Return whether a task's result is a float, or an integer that fits into 64 bits.
+
+    Such results are written into an array of numbers without pickling, which speeds up maps of
+    very short tasks. Subclasses, such as bool, do not count.
+    """
     return type(value) is float or (type(value) is int and value.bit_length() < 64)
 
 
@@ -165,8 +173,8 @@ class BatchRunner:
     def accepts(self, batch: QueuedBatch) -> bool:
         """Return whether the fast loop may run this batch, instead of running each task alone.
 
-        It may if the batch has several tasks or is a slice of a map, and no task awaits
-        tracing.
+        That loop calls the function directly, and so saves microseconds per task. It may if the
+        batch has several tasks or is a slice of a map, and no task is waiting to be traced.
         """
         is_slice = len(batch.numbers) > 1 or isinstance(batch.items, Pickles)
         return is_slice and not self._runner.tracing.expected
@@ -184,7 +192,12 @@ class BatchRunner:
         return period_s - held_s
 
     def is_due(self, queue: WorkQueue) -> bool:
-        """Return whether the unsent results should be sent before more tasks run."""
+        """Return whether the engine should send its collected results before it runs more.
+
+        A message costs as much as hundreds of short tasks, so results are sent in groups. They
+        are due if no batch follows in `queue`, if they hold much shared memory, or if they have
+        waited long enough.
+        """
         first = queue.first()
         is_due = (
             first is None
@@ -200,7 +213,11 @@ class BatchRunner:
         return is_due
 
     def _times_s(self, queue: WorkQueue) -> tuple[float, float]:
-        """Return the age of the unsent results, and that age plus the queue's expected time."""
+        """Return the two durations that decide when the engine sends its collected results.
+
+        The first is for how many seconds it has collected them. The second adds the time that
+        the tasks in `queue` will take, at the speed of the latest tasks.
+        """
         held_s = time.monotonic() - self._results.since_s
         return held_s, held_s + queue.waiting_count * self._task_s
 

@@ -19,7 +19,11 @@ from parallelz.system.python.lending import lenders
 
 
 def push(namespace: Namespace, values: dict[str, object]) -> None:
-    """Assign each value to its name, which may be dotted or indexed (``a.b``, ``x[3]``)."""
+    """Set variables on this engine to the `values` that a client has sent with `push`.
+
+    Later tasks see them as globals. A name may be dotted or indexed (``a.b``, ``x[3]``), to
+    change part of an existing object.
+    """
     names = main_module().names
     current_injected_globals().claim(values)
     setups.note_push(values)
@@ -48,13 +52,21 @@ def name_worker(first_id: int = 0) -> None:
 
 
 def enter_directory(path: str) -> None:
-    """Work as if this engine had been started in a directory."""
+    """Change this engine's working directory to `path`, and let imports search it.
+
+    On Windows, a process's working directory cannot be removed. So engines that are kept
+    between maps wait elsewhere, and use this to enter the program's directory only for a map.
+    """
     os.chdir(path)
     import_from_working_directory()
 
 
 def retire_after(count: int) -> None:
-    """Replace this engine when it has run `count` tasks, including the running one."""
+    """Make this engine exit after `count` tasks, including the running one.
+
+    This implements `maxtasksperchild` of a pool. The supervisor starts a fresh engine in its
+    place, which frees whatever the tasks have leaked.
+    """
     numbers = itertools.count(1)
 
     def count_task() -> None:
@@ -67,7 +79,11 @@ def retire_after(count: int) -> None:
 
 
 def pull(namespace: Namespace, names: str | list[str]) -> object:
-    """Return the value of a name or expression, or a list of values for a list."""
+    """Return the value of a variable on this engine, for a client's `pull`.
+
+    A name may also be an expression, such as ``a.b`` or ``x[3]``. For a list of names, return a
+    list of values.
+    """
     current_injected_globals().unshadow()
     if isinstance(names, str):
         return _pull_one(names)
@@ -84,7 +100,10 @@ def _pull_one(name: str) -> object:
 
 
 def clear(namespace: Namespace) -> None:
-    """Delete all names that users have defined."""
+    """Delete the variables that clients have pushed or defined on this engine.
+
+    Clients run this as a task, to free memory or start afresh without restarting the engine.
+    """
     main_module().clear()
 
 
@@ -94,9 +113,11 @@ def execute(
     filename: str = "",
     silent: bool = False,  # noqa: FBT001, FBT002 - passed by position
 ) -> ExecuteReply:
-    """Run code as an IPython cell, or as the content of a file if `filename` is given.
+    """Run source code from a client in this engine's namespace, as for ``%px``.
 
-    A `silent` cell does not keep its value. The client fills in the reply.
+    It runs as an IPython cell, or as the content of a file if `filename` is given. A `silent`
+    cell does not keep its value. The reply has only the cell's number; the client adds the
+    task's output to it.
     """
     current_injected_globals().unshadow()
     number = None
@@ -112,7 +133,10 @@ def execute(
 
 
 def names(namespace: Namespace) -> list[str]:
-    """Return the names that users have defined."""
+    """Return the names of the user's variables on this engine, for tab completion.
+
+    IPython's own variables, and names that begin with an underscore, are left out.
+    """
     hidden = getattr(main_module().shell, "user_ns_hidden", {})  # those of IPython itself
     return [
         name

@@ -80,7 +80,12 @@ class ChunkCaller:
     def _values(
         self, function: Callable[..., object], columns: Sequence[Iterable[object]], count: int
     ) -> list[object]:
-        """Call the function for each item; note which item fails."""
+        """Call the function for each of a chunk's `count` items, and return the results.
+
+        `columns` has one iterable per parameter. The first error is raised, but the results
+        before it are saved for `take_earlier_values`, so that they are not lost and the failed
+        item is known.
+        """
         values: list[object] = []
         try:
             values.extend(map(function, *columns))
@@ -95,7 +100,12 @@ class ChunkCaller:
     def _outcomes(
         self, function: Callable[..., object], columns: Sequence[Iterable[object]], _count: int
     ) -> list[object]:
-        """Call the function for each item; return its values, with a `FailedItem` per error."""
+        """Call the function for each item of a chunk, and continue after errors.
+
+        This serves maps with ``return_exceptions=True``: a `FailedItem` takes the place of each
+        failed result. `columns` has one iterable per parameter. An unmet dependency is still
+        raised, so that the chunk moves to another engine.
+        """
         results: list[object] = []
         failed_count = 0
         for items in zip(*columns, strict=False):

@@ -16,14 +16,17 @@ SHARE_MIN = 1 / 3  # of its work; the controller would send nothing new for less
 
 
 def period_s(work_s: float, allowed_s: float, *, was_idle: bool) -> float:
-    """Return for how long to collect results at most.
+    """Return for how many seconds an engine may collect results before it sends them.
+
+    Fewer messages save time, but the controller sends more tasks only when it gets results. So
+    an engine that was idle reports when half of its work is done.
 
     Parameters
     ----------
     work_s
-        The duration of the tasks whose results are in hand, and of those that wait.
+        The duration of the tasks whose results are unsent, and of those that are queued.
     allowed_s
-        `RunBatch.period_s`.
+        The limit that the controller has sent with the batch (`RunBatch.period_s`).
     was_idle
         Whether the engine has not reported since it had nothing to do.
     """
@@ -33,6 +36,9 @@ def period_s(work_s: float, allowed_s: float, *, was_idle: bool) -> float:
 
 def is_worth_a_report(held_s: float, work_s: float) -> bool:
     """Return whether to send results at the end of a batch, before the time limit for that.
+
+    An early report makes the controller send more tasks before the engine runs out of them. But
+    it sends nothing new for less than a third of the engine's work.
 
     `held_s` is how long the engine has collected results. `work_s` is that time plus the
     expected duration of the queued tasks.

@@ -33,9 +33,12 @@ class Garbage:
         self._collect_s = 0.0
 
     def collect_if_grown(self, size: int, now_s: float) -> int:
-        """Collect garbage if the process has grown enough; return its size in bytes.
+        """Collect garbage if the process has grown by over 32 MiB; return its size in bytes.
 
-        `size` is its size now, which is returned unchanged if no collection is due.
+        Python collects cycles by the number of objects, so large ones that tasks have left
+        could fill the memory. Unless memory is short, this also waits for a pause after the
+        last collection. `size` is the size now, which is returned unchanged if no collection is
+        due.
         """
         self._clean_bytes = min(self._clean_bytes, size)
         growth = size - self._clean_bytes
@@ -47,7 +50,11 @@ class Garbage:
         return self.collect() if is_due else size
 
     def collect(self) -> int:
-        """Run the garbage collector; return the size of the process afterwards, in bytes."""
+        """Free the reference cycles that tasks have left; return the process's size in bytes.
+
+        Later growth is measured from that size. The next routine collection waits 50 times as
+        long as this one took, so that collecting costs tasks little time.
+        """
         cpu_s = time.thread_time()
         free_garbage()
         self._collect_s = time.monotonic() + PAUSE_FACTOR * (time.thread_time() - cpu_s)
