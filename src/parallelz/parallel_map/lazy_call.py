@@ -52,7 +52,11 @@ R = TypeVar("R")
 
 
 class Results(Iterator[R]):
-    """The iterator of `imap`. It is closed when it is dropped, and after a ``with`` block."""
+    """The iterator that `imap` returns, which yields the result for each item.
+
+    Closing it cancels the remaining tasks and ends the map's workers, so nothing keeps running
+    if you leave a loop early. It is closed when it is dropped, and after a ``with`` block.
+    """
 
     def __init__(self, results: Generator[R, None, None]) -> None:
         self._results = results
@@ -67,7 +71,11 @@ class Results(Iterator[R]):
         self.close()
 
     def close(self) -> None:
-        """Cancel the remaining tasks, and end the workers."""
+        """Cancel the remaining tasks of this `imap`, and end its workers.
+
+        Call it if you stop reading results early but keep the iterator in a variable. The
+        workers of a `using` block keep running.
+        """
         self._results.close()
 
 

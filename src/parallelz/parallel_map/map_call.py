@@ -54,7 +54,11 @@ _ADVICE = {  # on keywords of views and of other libraries
 
 
 class RareOptions(TypedDict, total=False):
-    """The options of a `LoadBalancedView` that the signatures of maps do not spell out."""
+    """The types of the less common keywords of `map` and `imap`, such as ``priority``.
+
+    These are options of a `LoadBalancedView` that the signatures of maps do not spell out. This
+    class annotates their ``**flags``, so that editors and type checkers still know them.
+    """
 
     cores: int | None
     labels: Iterable[str]
@@ -92,7 +96,11 @@ class MapCall(NamedTuple):
 
     @property
     def given_flags(self) -> dict[str, Any]:
-        """The options for the view that the user has set, that is, those that are not None."""
+        """The options that the user has passed to this map, such as ``seed``, by name.
+
+        Those that are None are left out, so that they do not replace the defaults of the view
+        that runs the map.
+        """
         return {name: value for name, value in self.flags.items() if value is not None}
 
     def check(self, method: str) -> None:
@@ -195,7 +203,12 @@ def default_options_text() -> str:
 
 
 def default_cluster_options() -> dict[str, Any]:
-    """Return the cluster options in ``PARALLELZ_MAP_OPTIONS``; raise ValueError if bad."""
+    """Return the `Cluster` arguments in the environment variable ``PARALLELZ_MAP_OPTIONS``.
+
+    With this JSON object, such as ``{"engines": "slurm", "n": 8}``, a user moves the maps of a
+    script elsewhere without editing it. The dict is empty if the variable is not set, and
+    inside a task. Raise ValueError if the JSON or one of the options is invalid.
+    """
     if not (text := default_options_text()):
         return {}
     try:

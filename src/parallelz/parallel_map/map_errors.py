@@ -85,9 +85,11 @@ def note_longest(
     running_s: float,
     lines: Sequence[str],
 ) -> None:
-    """Add the note about the task that has run longest, with the lines of its stack.
+    """Add a note to `error` that names a map's longest-running item, and shows its stack.
 
-    `items` are the indices of that task's items in `sequences`, the inputs of the map.
+    After Ctrl-C, this tells the user where the map was stuck. The task has run for `running_s`
+    seconds, and `lines` are its formatted stack. `items` are the indices of its items in
+    `sequences`, the inputs of the map.
     """
     which = f"The chunk of items {numbers_text([items])}"
     if len(items) == 1:

@@ -282,7 +282,12 @@ def map(
 
 
 def _check_count(check: object, call: MapCall) -> int:
-    """Validate the argument ``check=``, and return how many items to compute again."""
+    """Validate a map's argument ``check=``, and return how many items to compute again.
+
+    After the map, the program computes that many items itself, and warns if a worker's result
+    differs. True means `CHECKED_COUNT`, and False or None means 0. Raise TypeError or
+    ValueError for anything but these and a count.
+    """
     if check is None or check is False:
         return 0
     count = CHECKED_COUNT if check is True else integer_of(check)

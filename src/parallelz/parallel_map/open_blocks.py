@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 
 
 class Block(NamedTuple):
-    """An open block of `using`.
+    """The record of a ``with parallelz.using():`` block that the program is inside.
+
+    A map finds it with `current_block`, and runs on its engines instead of starting its own.
 
     Attributes
     ----------
@@ -39,7 +41,11 @@ innermost: ContextVar[Block | None] = ContextVar("block", default=None)
 
 
 def current_block() -> Block | None:
-    """Return the innermost `using` block that is open here, or None. A fork is in no block."""
+    """Return the innermost ``with parallelz.using():`` block around this code, or None.
+
+    A map runs on the engines of that block instead of starting its own. A forked process is in
+    no block, because the connection to those engines belongs to its parent.
+    """
     block = innermost.get()
     return block if block is not None and block.pid == os.getpid() else None
 

@@ -21,7 +21,12 @@ class StartNotice:
         self.reset()
 
     def reset(self) -> None:
-        """Forget the times of earlier maps, and whether `using` has been suggested."""
+        """Forget the times of earlier maps, and whether `using` has been suggested.
+
+        The tip to reuse workers can then be printed once more. One object serves the whole
+        process, so tests call this to keep the maps of one test from causing the tip in
+        another.
+        """
         self._count = 0
         self._lost_s = self._total_s = 0.0
         self._is_given = False

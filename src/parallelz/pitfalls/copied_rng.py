@@ -72,7 +72,12 @@ class _Path(NamedTuple):
 
 
 def check_pickled(pickled: PickledFunction) -> Iterator[str]:
-    """Yield warnings about random generators in a function's closure, defaults and globals."""
+    """Yield warnings about random generators in a function's closure, defaults and globals.
+
+    These values are pickled with the function. So each engine gets a copy of the generator in
+    the same state, and all draw the same numbers. `pickled` has the function, and the names of
+    the globals that were sent with it.
+    """
     function, _, names, _ = pickled
     copied = {name: function.__globals__.get(name) for name in names}
     return check_values(function.__name__, values_of(function) | copied, function)
@@ -100,7 +105,11 @@ def check_values(
 
 
 def library_of(generator: object) -> str:
-    """Return the library of a random generator: ``"random"``, ``"torch"`` or ``"numpy"``."""
+    """Return the library of a random generator: ``"random"``, ``"torch"`` or ``"numpy"``.
+
+    The checks for copied generators need it, because each library has its own way to read a
+    generator's seed and state, and gets its own advice. Any unknown object counts as numpy's.
+    """
     for module, name in (("random", "Random"), ("torch", "Generator")):
         if isinstance(generator, getattr(sys.modules.get(module), name, ())):
             return module
@@ -108,7 +117,12 @@ def library_of(generator: object) -> str:
 
 
 def advice_for(generator: object) -> str:
-    """Return advice, for a warning, on what tasks should use instead of a copied generator."""
+    """Return advice, for a warning, on what tasks should use instead of a copied generator.
+
+    Copies of one random generator all draw the same numbers. The text names a source that
+    differs between tasks, such as ``parallelz.rng()`` if `generator` is numpy's, and says how
+    to seed it.
+    """
     instead = {
         "random": "the functions of the module random",
         "torch": "torch's default generator",
@@ -123,11 +137,16 @@ def advice_for(generator: object) -> str:
 def generators_among(values: Mapping[str, object], function: object = None) -> Iterator[Found]:
     """Yield the random generators among `values`, and those inside them that the code can use.
 
+    Each engine gets a copy of these, and so would draw the same numbers, which deserves a
+    warning. A generator that the code never reaches is harmless, and is left out.
+
     Parameters
     ----------
+    values
+        The objects that are sent to engines, by the names under which the code knows them.
     function
         The callable that gets the values. None: it is unknown, so it may use any generator in
-        objects of the user's classes, and any sampler.
+        objects of the user's classes, and any sampler, such as scipy's ``Sobol``.
     """
     for name, value in values.items():
         paths = (path for path in _paths_in(name, value) if _is_reached(path, function))
@@ -137,8 +156,10 @@ def generators_among(values: Mapping[str, object], function: object = None) -> I
 def generators_in(argument: object, functions: Collection[object]) -> list[Found]:
     """Return the random generators that a task may draw from through one of its arguments.
 
-    A generator inside the argument counts if the code of one of `functions` can reach it. If
-    the argument is a method or a `partial`, its own code decides instead.
+    If several tasks get a copy of such a generator, they draw the same numbers, and the user
+    needs a warning. A generator inside the argument counts if the code of one of `functions`,
+    which the task may call, can reach it. If the argument is a method or a `partial`, its own
+    code decides instead.
     """
     if type(argument) in (MethodType, BuiltinFunctionType, partial):
         return [*generators_among(held_by(argument), argument)]
@@ -233,9 +254,12 @@ def _words_used(function: object, holders: tuple[object, ...]) -> set[str]:
 
 
 def held_by(function: object) -> dict[str, object]:
-    """Return the data that a callable carries, by name.
+    """Return the data that a callable carries, by name, to be checked for pitfalls.
 
     That is the object of a method, the arguments of a `partial`, or a callable object itself.
+    For example, ``partial(model.run, rng)`` gives ``{"self": model, "argument 0": rng}``.
+    Engines get this data with the callable, so a random generator in it would be copied to all
+    of them.
     """
     if isinstance(function, partial):
         given = {f"argument {number}": value for number, value in enumerate(function.args)}
@@ -247,9 +271,11 @@ def held_by(function: object) -> dict[str, object]:
 
 
 def check_module_values(function_name: str, values: Iterable[ModuleValue]) -> Iterator[str]:
-    """Yield warnings about seeded generators among the variables of modules.
+    """Yield a warning for each of these module variables that is a seeded random generator.
 
-    Each engine that imports their module creates the same generator.
+    An example is ``rng = default_rng(0)`` at the top of a module. Each engine that imports it
+    creates the same generator, so all draw the same numbers. `values` are the variables that
+    the function called `function_name` reads.
     """
     for module, name, value, *_ in values:
         # Not those in other objects, because the code that uses them is unknown here.
@@ -305,7 +331,12 @@ def check_unseeded(generators: Iterable[ModuleValue], *, are_forks: bool) -> Ite
 
 
 def _is_renewed(name: str, function: object) -> bool:
-    """Return whether a function or its helpers may replace or seed the generator `name`."""
+    """Return whether a function or its helpers may replace or seed the generator `name`.
+
+    Code such as ``rng.seed(item)`` or ``config.rng = ...`` does not draw from the state that
+    all workers have in common, so it needs no warning about equal random numbers. This is a
+    guess from the names in the bytecode.
+    """
     name = name.rpartition(".")[2]
     return any(
         name in facts.bound | facts.bound_attributes
@@ -333,9 +364,11 @@ def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of any library
 
 
 def _is_made_without_seed(generator: object) -> bool:
-    """Return whether the source of one of the user's modules says ``rng = random.Random()``.
+    """Return whether one of the user's modules creates this `random.Random` without a seed.
 
-    The generator itself does not know how it was seeded.
+    The generator itself does not know how it was seeded, so this searches the source for
+    ``rng = random.Random()``. The answer selects the warning: with a fixed seed, all engines
+    draw the same numbers; without one, only forks do.
     """
     for module in list(sys.modules.values()):
         if isinstance(module, ModuleType) and is_own(module.__name__):
@@ -348,7 +381,9 @@ def _is_made_without_seed(generator: object) -> bool:
 def _unseeded_names(module: ModuleType) -> set[str]:
     """Return the variables in which a module's source creates a `random.Random` without a seed.
 
-    ``rng = random.Random()`` gives "rng", unless the module also calls ``rng.seed(...)``.
+    ``rng = random.Random()`` gives "rng", unless the module also calls ``rng.seed(...)``. Such
+    a generator differs on each engine that imports the module, so it must not get the warning
+    about a fixed seed. Only the source can tell, because the object does not record its seed.
     """
     lines = linecache.getlines(getattr(module, "__file__", None) or "", vars(module))
     unseeded: set[str] = set()

@@ -77,9 +77,11 @@ class Linter:
         self._call_checks: list[WeakMethod[CallsCheck]] = []
 
     def checking(self, dump: Callable[[*Args], T], *args: *Args) -> T:
-        """Pickle something with ``dump(*args)``, and warn about the functions in it.
+        """Pickle something with ``dump(*args)``, and warn about pitfalls in its functions.
 
-        Only functions that are pickled by value are checked. Return what `dump` returns.
+        An example is a function that captures a random generator, which each engine would copy,
+        or that reads a global with another value on engines. Only functions that are pickled by
+        value, that is, with their code and variables, are checked. Return what `dump` returns.
         """
         functions: dict[FunctionType, PickledFunction] = {}
         token = pickled_functions.set(functions)
@@ -100,10 +102,12 @@ class Linter:
         definition: Definition,
         mode: MapMode = DEFAULT_MODE,
     ) -> None:
-        """Warn if a function uses copied random generators or changed module variables.
+        """Warn if a function that is sent to engines may compute wrong results there.
 
-        The second check is skipped if `mode` says that the map sends such changes to the
-        engines.
+        One cause is a random generator that each engine copies, so that all draw the same
+        numbers. The other is a module variable that the program has changed, as in
+        ``config.N = 5``, which engines do not see. That check is skipped if `mode` says that
+        the map sends such changes to the engines. `definition` is the pickled function.
         """
         self._with_changes.pop(definition.digest, None)
         if mode.module_changes:
@@ -142,7 +146,15 @@ class Linter:
         is_seeded: bool,
         are_forks: bool,
     ) -> None:
-        """Warn if a map's random numbers may be equal for all items, or ignore its seed."""
+        """Warn if a map's random numbers may be equal for all items, or ignore its seed.
+
+        This looks for random generators that `function` reads from modules, and that have no
+        seed. If the workers are forks of the program (`are_forks`), they all have the same copy
+        of one. If the map has a seed (`is_seeded`), that does not reach it.
+
+        If both hold, it also warns if the code may depend on the order of a set, for example
+        one in the inputs `sequences`, because that order changes with each run.
+        """
         # Elsewhere, an initializer or a direct call may have replaced the generators.
         if self.mode.fresh_workers and (is_seeded or are_forks):
             check = partial(copied_rng.check_unseeded_in_modules, are_forks=are_forks)
@@ -193,9 +205,11 @@ class Linter:
             self._awaiting_rows[check.func] = check
 
     def watch_calls(self, method: CallsCheck) -> None:
-        """Register a method that gets all later calls, and yields warnings about them.
+        """Register a check that gets all later calls of tasks, and yields warnings on them.
 
-        It is held by a weak reference, so the checking ends when its object is freed.
+        A lazy map needs this, because its items are unknown at its start, and can be checked
+        only as they are sent. `method` is held by a weak reference, so the checking ends when
+        its object is freed.
         """
         self._call_checks.append(WeakMethod(method, self._call_checks.remove))
 
@@ -315,7 +329,12 @@ def check_open_files(function: object, resources: ProgramResources | None) -> No
 
 
 def check_cached_chunks(function: object) -> None:
-    """Warn that `chunksize` has no effect on a cached map, if its function is async."""
+    """Warn that `chunksize` has no effect on a cached map, if its function is async.
+
+    Call this for a map that has both options. The coroutines of a chunk normally run
+    concurrently. With a cache, each worker awaits only one at a time, so the map is slower than
+    the user expects.
+    """
     if any(findings_of(lambda: map(inspect.iscoroutinefunction, walk(function)))):
         warn_user(
             "chunksize has no effect with cache=, so each worker awaits only one coroutine at a"

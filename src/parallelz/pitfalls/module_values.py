@@ -62,7 +62,12 @@ class Watch(NamedTuple):
     cell_count: int  # of the notebook, whose next cell may change it
 
     def has_changed(self) -> bool:
-        """Return whether the variable may have changed since this watch was created."""
+        """Return whether the module variable may have changed since this watch was created.
+
+        If so, the function that reads it is checked again, because engines still have the old
+        value. This runs before each call, so it compares only identities. Unless the value is a
+        simple one, such as a number, any later notebook cell counts as a change.
+        """
         value: object = sys.modules.get(self.module)
         for name in self.name.split("."):
             value = getattr(value, name, MISSING)
@@ -135,7 +140,12 @@ class ModuleVariables:
             yield _warning(name_of(function), changed)
 
     def _changes_of(self, read: ModuleValue) -> Iterator[Change]:
-        """Yield the changes to a module's variable and its contents since the import."""
+        """Yield the changes to a module's variable and its contents since the import.
+
+        Examples are ``config.N = 5`` and ``config.OPTIONS["n"] = 5``. Engines import the module
+        themselves, and lack these changes, so they are candidates for a warning. `read` is a
+        variable that a function reads; it is compared with the snapshot taken at the import.
+        """
         holder: object = sys.modules.get(read.module)
         *classes, name = read.name.split(".")
         for each in classes:
@@ -154,9 +164,12 @@ class ModuleVariables:
             yield from () if inner.checksum else inner.changes()
 
     def _is_altered(self, node: Node, readings: snapshots.Readings) -> bool:
-        """Return whether an object's checksum has changed since its module's import.
+        """Return whether an object in a module has been changed in place since the import.
 
-        A large object is read only once in each cell of a notebook.
+        Engines would lack such a change, for example to an array. `node` is the object's record
+        from the import, with whose checksum it is compared, and `readings` caches what this
+        check has already read. To save time, a large object is read only once in each cell of a
+        notebook.
         """
         if not node.checksum or node.checksum.nbytes <= snapshots.QUICK_BYTES_MAX:
             return node.is_altered(readings)

@@ -53,7 +53,11 @@ class NameConflicts:
         yield from self._lacking(read)
 
     def have_engines_changed(self) -> bool:
-        """Return whether an engine has joined or left since `check_engines`."""
+        """Return whether an engine has joined or left since the last `check_engines`.
+
+        That check warns if a new engine lacks variables that the client has pushed to the
+        others. This cheap test lets the client skip it while the engines stay the same.
+        """
         return self._checked_engines is not self._names.engines()
 
     def check_engines(self) -> Iterator[str]:

@@ -137,10 +137,12 @@ def _has_own_memory(array: Any) -> bool:  # noqa: ANN401 - of numpy
 
 
 def check_files(function: object, files: OpenFiles | None) -> Iterator[str]:
-    """Yield warnings if a function uses an open file of the program in a way that needs a loop.
+    """Yield warnings if a function uses an open file in a way that fails in parallel.
 
-    It may read on without seeking, or write through an object that buffers the data in the
-    worker. `files` are the open files that forks inherit, or None if the workers are not forks.
+    If it reads the next data without seeking, tasks read the same data twice, because each
+    worker has its own position. If it writes through an object that buffers the data in the
+    worker, that data may be lost. `files` are the program's open files that forks inherit, or
+    None if the workers are not forks.
     """
     uses = _uses_by(function)
     seeks = any(use.facts.words & {"seek", "set"} for use in uses)
@@ -173,7 +175,12 @@ def check_connections(function: object, lost: set[int]) -> Iterator[str]:
 
 
 def check_unpicklable(functions: list[PickledFunction]) -> Iterator[str]:
-    """Yield a warning if a global could not be pickled, and the code may hide its NameError."""
+    """Yield a warning if a global could not be pickled, and the code may hide its NameError.
+
+    Workers lack such a variable, for example a database connection, so each use raises
+    NameError. That normally tells the user. But if one of the pickled `functions` has a ``try``
+    or ``with`` statement, it may swallow the error and return wrong results.
+    """
     codes = [each.function.__code__ for each in functions]
     missing = {name for each in functions for name in each.unpicklable}
     missing.difference_update(*(facts_of(code).bound for code in codes))

@@ -22,7 +22,12 @@ _LATEST_COUNT_MAX = 2048
 
 
 class SentGenerators:
-    """Warns if several tasks of a client get the same random generator in the same state."""
+    """Warns if several tasks of a client get the same random generator in the same state.
+
+    Each task gets a copy of its arguments, so all would draw the same numbers, as in
+    ``view.map(simulate, [rng] * 10)``. This remembers the last state in which each generator
+    was sent, so it also notices a repeat in a later call.
+    """
 
     def __init__(self) -> None:
         self._states = WeakKeyDictionary[object, int]()  # the hash of each, by `_anchor_of`
@@ -71,7 +76,11 @@ class SentGenerators:
             )
 
     def _note(self, found: Found) -> bool:
-        """Record a random generator; return whether it was sent in this state earlier."""
+        """Record a generator that a task gets; return whether it was last sent in this state.
+
+        If so, this task would draw the same random numbers as the earlier one, and the user
+        needs a warning.
+        """
         # Samplers that were made from one generator draw different numbers.
         anchor, state = _anchor_of(found.generator), hash((id(found.source), _state_of(found)))
         try:

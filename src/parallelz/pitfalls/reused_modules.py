@@ -100,6 +100,9 @@ def _words_set_by(function: FunctionType) -> set[str]:
 def _reads_in_import(text: str, words: set[str]) -> bool:
     """Return whether a module's import reads environment variables that an initializer may set.
 
+    An engine imports a module only once. So such a module keeps the values from the first pool,
+    even if a later pool's initializer sets others, which deserves a warning.
+
     `text` is the module's source. `words` are the names that the initializer affects. They
     include ``environ`` if it sets environment variables.
     """

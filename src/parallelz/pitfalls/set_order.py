@@ -40,7 +40,9 @@ def are_hashes_random() -> bool:
 def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
     """Yield a warning if a seeded function's results may depend on the order of a set.
 
-    `rows` are the arguments of some of its calls, which may contain sets.
+    The order of a set of strings changes with each start of Python. So a map may give other
+    results in the next run, although it has the same ``seed=``. `rows` are the arguments of
+    some of its calls, which may contain sets.
     """
     if are_hashes_random() and (place := place_of_ordered_use(function, rows)):
         yield (
@@ -52,9 +54,11 @@ def check(function: object, rows: Sequence[Sequence[object]]) -> Iterator[str]:
 
 
 def place_of_ordered_use(function: object, rows: Sequence[Sequence[object]] = ()) -> str:
-    """Return where the user's code may depend on the order of a set, or "".
+    """Return where `function` or its helpers may depend on the order of a set, or "".
 
-    The text looks like ``simulate (line 12)``. `rows` are the arguments of some calls.
+    An example is a loop over a set of strings, whose order changes with each start of Python,
+    so that seeded results do not repeat. The text, such as ``simulate (line 12)``, is for the
+    warning about that. `rows` are the arguments of some calls, which may contain sets.
     """
     reached = Reached([function, *chain(*rows)], has_all_members=True)
     variables = _variables_in(reached, function, rows)
@@ -92,7 +96,9 @@ def _variables_in(
 ) -> Iterator[tuple[str, object]]:
     """Yield the name and value of each variable, attribute and argument that the code can read.
 
-    `reached` has the code that `function` leads to, and `rows` are the arguments of some calls.
+    The source alone does not show which names hold sets. These values do, so the check for a
+    dependence on the order of a set can recognize them. `reached` has the code that a map's
+    `function` leads to, and `rows` are the arguments of some calls.
     """
     held = held_by(function)
     for namespace in (held, *reached.namespaces):
@@ -107,10 +113,12 @@ def _variables_in(
 
 
 def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
-    """Yield the expressions in `node` that are sets whose order may matter.
+    """Yield the expressions in the syntax tree `node` that are sets whose order may matter.
 
-    A set that is only filled, searched, counted or sorted is left out. `names` are the
-    variables that are known to hold sets; assignments add to it.
+    An example is the set in ``for name in set(names)``. Its order changes from run to run, so
+    seeded results may not repeat, and the user gets a warning. A set that is only filled,
+    searched, counted or sorted is left out. `names` are the variables that are known to hold
+    sets; assignments add to it.
     """
     if isinstance(node, ast.expr) and _is_set(node, names):
         yield node
@@ -128,9 +136,11 @@ def _sets_in(node: ast.AST, names: set[str]) -> Iterator[ast.expr]:
 
 
 def _is_set(node: ast.AST, names: set[str]) -> bool:
-    """Return whether an expression is a set that may have other things than numbers.
+    """Return whether an expression seems to be a set that has other things than numbers.
 
-    `names` are the variables that are known to hold such sets.
+    The order of such a set may change from run to run, and spoil seeded results. So
+    ``set(words)`` counts, but ``{1, 2}`` and ``set(range(5))`` do not. `names` are the
+    variables that are known to hold such sets.
     """
     match node:
         case ast.Call(ast.Name("set" | "frozenset"), [ast.Call(ast.Name("range"))]):
@@ -159,7 +169,11 @@ def _functions_by_line(text: str) -> dict[int, list[ast.AST]]:
 
 
 def _name_of(node: ast.AST) -> str:
-    """Return ``b`` for ``b``, ``a.b`` and ``a.b[c]``, and "" for other expressions."""
+    """Return the name of the variable or attribute that an expression refers to, or "".
+
+    That is "b" for ``b``, ``a.b`` and ``a.b[c]``. The search for sets in the user's code
+    matches it against the variables that hold sets, and against functions such as ``sorted``.
+    """
     if isinstance(node, ast.Subscript):
         return _name_of(node.value)
     return str(getattr(node, "id", None) or getattr(node, "attr", ""))

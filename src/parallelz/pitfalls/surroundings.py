@@ -42,7 +42,10 @@ def _functions_of(function: object) -> list[FunctionType]:
 def parts_set_by(function: object) -> set[str]:
     """Return whether a callable may set its working directory, environment variables, or both.
 
-    The result is a set that has `DIRECTORY`, `VARIABLES`, both or neither.
+    The result is a set that has `DIRECTORY`, `VARIABLES`, both or neither. A function that
+    calls ``os.chdir`` itself, for example, needs no warning that engines do not follow the
+    program's change of directory. This is a guess from the names in its code and in that of its
+    helpers.
     """
     code = (each for each in _code_of(function) if type(each) is not type)
     names = {k.__name__ for k in code if isinstance(k, FunctionType | BuiltinFunctionType)}
@@ -56,7 +59,9 @@ def parts_set_by(function: object) -> set[str]:
 def parts_set_with(words: set[str]) -> set[str]:
     """Guess from the identifiers in some code whether it sets the directory or the environment.
 
-    The result has `DIRECTORY` for ``chdir``, and `VARIABLES` for words such as ``environ``.
+    The result has `DIRECTORY` for ``chdir``, and `VARIABLES` for words such as ``environ``. If
+    code that runs on engines sets one of them itself, the user needs no warning that engines
+    miss the program's change of it.
     """
     parts = set()
     if "chdir" in words and "contextlib" not in words:  # whose change does not last
@@ -134,10 +139,12 @@ class Surroundings:
 
 
 def _named(variables: set[str], function: object, module_count: int) -> list[str]:
-    """Return those of the environment variables whose names occur in the user's code.
+    """Return those of the changed environment `variables` that the user's code mentions.
 
-    That is the script, the function, and the user's modules among the first `module_count` of
-    `sys.modules`. A module that was imported later may have set the variable itself.
+    Only these deserve the warning that engines do not see the change, because libraries set
+    variables for themselves all the time. The code is the script, `function`, and the user's
+    modules among the first `module_count` of `sys.modules`. A module that was imported later
+    may have set the variable itself.
     """
     sources = user_modules.current().sources
     older = sources.keys() & [*sys.modules][:module_count]

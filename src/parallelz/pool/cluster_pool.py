@@ -110,7 +110,11 @@ class Pool(ViewPool):
 
     @property
     def size(self) -> int:
-        """The number of workers, including those that are starting."""
+        """The number of workers of this pool, including those that are still starting.
+
+        On a batch system, it also counts the workers whose jobs wait in the queue. So you can
+        use it to divide your work right after you create the pool.
+        """
         return max(self._size, super().size)
 
 

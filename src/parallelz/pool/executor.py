@@ -87,7 +87,11 @@ class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
 
     @property
     def size(self) -> int:
-        """The number of workers, including those that are starting."""
+        """The number of worker processes of this executor, including those still starting.
+
+        It tells you how many calls can run at once, for example if you have left `max_workers`
+        at its default.
+        """
         return self._pool.size
 
     _max_workers = size
@@ -108,7 +112,11 @@ class ProcessPoolExecutor(ViewExecutor[LoadBalancedView]):
             atexit.unregister(self._at_exit)
 
     def terminate_workers(self) -> None:
-        """Stop the workers now; unfinished futures fail. `kill_workers` does the same."""
+        """Stop the workers now, and shut the executor down; unfinished futures fail.
+
+        Use it to abandon calls that hang or are no longer needed, because `shutdown` lets
+        running calls finish. `kill_workers` does the same.
+        """
         self.is_shut_down = True
         self._pool.terminate()
         atexit.unregister(self._at_exit)

@@ -217,7 +217,12 @@ class Forks:
 
 @cache
 def _import_for_forks() -> None:
-    """Import the controller's and engine's modules once, so that later forks inherit them."""
+    """Import the controller's and engine's modules once, so that later forks inherit them.
+
+    Otherwise the forked processes of each map would import them again, which slows their start.
+    The program does this from its second such map on, so a program with only one does not pay
+    for it.
+    """
     for name in _OF_FORKS:
         importlib.import_module(name)
 

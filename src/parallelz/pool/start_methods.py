@@ -20,7 +20,11 @@ _METHODS = ("fork", "forkserver", "spawn")
 
 
 def check_context(context: object) -> None:
-    """Warn about the name of a start method that does not exist."""
+    """Warn if the ``context`` argument of a map or pool is a string that names nothing.
+
+    Only the start methods "fork", "forkserver" and "spawn" exist. Any other string is ignored,
+    so after a typo, the user would silently get the default kind of workers.
+    """
     if isinstance(context, str) and context not in _METHODS:
         warn_user(
             f'the context {context!r} is unknown, and has no effect. Pass "spawn" for workers'
@@ -30,7 +34,12 @@ def check_context(context: object) -> None:
 
 
 def method_of(context: object) -> str | None:
-    """Return the start method that a name or a context of `multiprocessing` stands for."""
+    """Return "fork", "forkserver" or "spawn" for the ``context`` argument of a map or pool.
+
+    Users may pass that name itself, or an object from `multiprocessing.get_context`, to choose
+    whether workers are forks or new processes. Return None if `context` chooses no known
+    method.
+    """
     if isinstance(context, str):
         return context if context in _METHODS else None
     return internals.start_method_of(context)

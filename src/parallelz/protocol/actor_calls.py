@@ -15,9 +15,11 @@ CLOSE = "<close>"
 
 
 class Create(NamedTuple):
-    """The operation that creates an actor by calling its factory.
+    """The request that an engine create an actor, an object that stays there for calls.
 
-    The id of this task becomes that of the actor.
+    It is passed among the arguments of a task, which calls the actor's factory. The id of this
+    task becomes that of the actor. `is_stream` says that the client reads the actor's values
+    one by one, as from an iterator. `seed` and `number` select the random numbers of its calls.
     """
 
     name: str

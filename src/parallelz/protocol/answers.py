@@ -52,7 +52,11 @@ class StoryLine(msgspec.Struct, frozen=True):
 
 
 class EngineLoad(msgspec.Struct, frozen=True):
-    """How busy one engine is."""
+    """What one engine is doing now: its state, its running task, and how many wait for it.
+
+    The controller's `Overview` has one for each engine. Clients use them to show the cluster's
+    activity, and to find the task that has run longest.
+    """
 
     engine_id: EngineId
     host: str
@@ -71,7 +75,11 @@ class EngineLoad(msgspec.Struct, frozen=True):
 
 
 class Queue(msgspec.Struct, frozen=True):
-    """How many tasks of one client wait for engines with the same needs."""
+    """A group of waiting tasks in the cluster's overview: one client's, with the same needs.
+
+    The needs are what an engine must offer, such as a label or memory. It shows the user how
+    many tasks wait, whose they are, and why they are not running.
+    """
 
     needs: str  # continues "an engine that"; "" for any engine
     session_id: SessionId
@@ -82,7 +90,11 @@ class Queue(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far the tasks of a function or of a map are; see `protocol.states`."""
+    """How many tasks of one function or one map are done, failed, aborted or running.
+
+    The cluster's `Overview` lists these, with the elapsed time and an estimate of the time
+    left, so that monitors can show progress. See `protocol.states`.
+    """
 
     function: str
     total: int
@@ -97,7 +109,10 @@ class Progress(msgspec.Struct, frozen=True):
 
     @property
     def finished(self) -> int:
-        """How many tasks have finished in any way."""
+        """How many tasks have ended, whether they succeeded, failed or were aborted.
+
+        When it reaches `total`, this function or map has no work left.
+        """
         return self.done + self.failed + self.aborted
 
 
@@ -112,7 +127,11 @@ class FailedTask(msgspec.Struct, frozen=True):
 
 
 class Totals(msgspec.Struct, frozen=True):
-    """Sums over all tasks since the controller was started, for metrics."""
+    """Sums over all tasks since the controller was started, such as their time in the queue.
+
+    They are a part of the cluster's `Overview`. Clients export them as metrics, and automatic
+    scaling compares two readings to see how many tasks got an engine in between.
+    """
 
     queued_s: float  # how long tasks waited for an engine
     placed_count: int  # how many got one; a task that is tried again counts again
@@ -123,7 +142,12 @@ class Totals(msgspec.Struct, frozen=True):
 
 
 class HostLoad(msgspec.Struct, frozen=True):
-    """How much large data one host holds, and how much it has sent and received so far."""
+    """How much large data one host holds, and how much it has sent and received so far.
+
+    Large arguments and results stay on hosts, and travel between them as tasks need them. The
+    cluster's `Overview` reports these numbers, so that metrics can show a host's memory use and
+    traffic.
+    """
 
     host: str
     value_count: int
@@ -137,7 +161,12 @@ class HostLoad(msgspec.Struct, frozen=True):
 
 
 class PastTransfer(msgspec.Struct, frozen=True, array_like=True):
-    """A past transfer of large data to a host, with Unix times by the controller's clock."""
+    """The record of one large argument or result that was copied from host to host.
+
+    The controller keeps the latest ones in its `DataLog`, so that the trace of a run can show
+    the time spent on moving data. The times are Unix times by the controller's clock.
+    `is_direct` is false if the data went through the controller.
+    """
 
     task_id: str  # whose result it is; "": it is an argument
     nbytes: int
@@ -149,14 +178,22 @@ class PastTransfer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DataLog(msgspec.Struct, frozen=True):
-    """The latest transfers between hosts, and how much the hosts held."""
+    """The latest transfers of large data between hosts, and the bytes that each held when.
+
+    The controller sends it in answer to the question "data" of `AskState`. The client adds it
+    to the trace of a run, to show users where data has moved and piled up.
+    """
 
     transfers: list[PastTransfer] = []
     held: list[tuple[float, str, int]] = []  # time, host and bytes, after each change
 
 
 class Overview(msgspec.Struct, frozen=True):
-    """How busy the cluster is now."""
+    """A snapshot of the cluster's activity: its engines, queues, progress and failures.
+
+    The controller sends it in answer to the question "overview" of `AskState`. Live displays
+    and metrics show it, and automatic scaling decides from it how many engines are needed.
+    """
 
     controller_pid: int
     engines: list[EngineLoad]
@@ -192,7 +229,11 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Stack(msgspec.Struct, frozen=True, array_like=True):
-    """The calls of one thread, outermost first, without those of parallelz."""
+    """The call stack of one thread of an engine, which shows users where a task is.
+
+    It has the calls outermost first, without those of parallelz. They are indices into the
+    `frames` of the enclosing `Stacks`, so a call that many stacks share is sent only once.
+    """
 
     thread: str  # its name; "": the main thread, which runs the tasks
     frames: list[int]  # indices of `Stacks.frames`
@@ -200,9 +241,11 @@ class Stack(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Stacks(msgspec.Struct, frozen=True):
-    """What the threads of an engine are doing; those that wait for work are left out.
+    """The call stacks of an engine's threads, which show users where a task hangs or is slow.
 
-    A profile, which has a `span_s`, has one stack for each combination of calls that it found.
+    Threads that wait for work are left out. It is either a snapshot, or a profile that was
+    sampled for `span_s` seconds. A profile has one stack for each combination of calls that it
+    found.
     """
 
     frames: list[Frame]
@@ -212,5 +255,9 @@ class Stacks(msgspec.Struct, frozen=True):
 
 
 def content_of(reply: Reply, buffers: Sequence[Buffer]) -> bytes | memoryview:
-    """Return the content of a reply, which has its own frame if it is large."""
+    """Return the encoded answer that a `Reply` message carries, ready to be decoded.
+
+    A small answer is in ``reply.data``. A large one travels beside the message, as the first of
+    its `buffers`. This spares the receiver from telling the two cases apart.
+    """
     return view_of(buffers[0]) if buffers else reply.data

@@ -37,7 +37,12 @@ HUGE_PAGE_BYTES = 2 * 1024 * 1024
 
 
 class SharedRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The position of a buffer in shared memory."""
+    """The address of a buffer in shared memory, which a message carries instead of the bytes.
+
+    A process on the same host finds the data by it, so large data need not cross a socket.
+    `arena` is the shared memory that one process writes, and `segment` is one file of that.
+    `generation` tells the present content from earlier ones, because segments are reused.
+    """
 
     arena: str  # named after the session that owns it
     segment: int
@@ -47,39 +52,65 @@ class SharedRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MemoryHolder(Protocol):
-    """Prevents the memory of a buffer from being reused while this object exists."""
+    """The interface of objects that keep data in shared memory alive, and give access to it.
+
+    Each `SharedBuffer` refers to one, and reads its bytes through it. While the holder exists,
+    that memory is not reused for other data. `MappedFile` is an example.
+    """
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Return the bytes, read-only.
+        """Return a read-only view of the bytes in shared memory at the address `ref`.
+
+        `SharedBuffer` reads its data through this method, so it need not know how the holder
+        keeps that memory.
 
         Raises
         ------
         SerializationError
-            If they no longer exist.
+            If the bytes no longer exist.
         """
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return a private, writable view of the bytes. Raises the same errors as `view`."""
+        """Return a private, writable view of each buffer in shared memory that `refs` name.
+
+        So a task may change an array that it has received, and other readers of the same memory
+        do not see that. Raise SerializationError if the bytes no longer exist.
+        """
 
 
 class SharedBuffer(msgspec.Struct, eq=False):
-    """A buffer in shared memory, which stays there while this object exists."""
+    """A handle for a message's large data that lies in shared memory, and not in a frame.
+
+    Processes of one host pass on only its address, `ref`, so the bytes do not cross a socket.
+    Its `holder` keeps the data there while this object exists, and `view` reads it.
+    """
 
     ref: SharedRef
     holder: MemoryHolder  # keeps it there; buffers that were shared together have the same
 
     @property
     def nbytes(self) -> int:
-        """The size in bytes."""
+        """The size of the data in shared memory, in bytes, known without reading it.
+
+        It has the same name as in `memoryview`, so `size_of` can treat both alike.
+        """
         return self.ref.nbytes
 
     def view(self) -> memoryview:
-        """Return a read-only view of the bytes; raise SerializationError if they are gone."""
+        """Return a read-only view of this buffer's bytes in shared memory, usually no copy.
+
+        It is read-only because other readers share the data. Raise SerializationError if the
+        bytes are gone, for example because the file was deleted.
+        """
         return self.holder.view(self.ref)
 
 
 class MappedFile:
-    """A file whose bytes this process reads without copying them, while it has mappings left.
+    """An open file with large buffers, which this process reads by mapping it into memory.
+
+    That saves a copy of the data, for example of an array in shared memory. If the process can
+    afford no more mappings or descriptors, the bytes are copied instead. It serves as the
+    `MemoryHolder` of those buffers.
 
     Parameters
     ----------
@@ -97,10 +128,12 @@ class MappedFile:
             os.close(self.fd)
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Return the bytes of a buffer, read-only; they stay valid without this object.
+        """Return a read-only view of the bytes at `ref` in this file, if possible no copy.
 
-        Code in C may write to them anyway, such as torch or LAPACK to a read-only array. That
-        would kill the process if the system did not copy the pages.
+        The view stays valid without this object. All such views share one memory mapping, which
+        is copy-on-write if possible. Code in C may write to them anyway, such as torch or
+        LAPACK to a read-only array. That would kill the process if the system did not copy the
+        pages.
         """
         mapping, mapped_end = self._mapping
         end = ref.offset + ref.nbytes
@@ -120,20 +153,34 @@ class MappedFile:
         return [self.part_of(mapping, ref) for ref in refs]
 
     def mapped(self, access: int) -> mmap.mmap | None:
-        """Return a new mapping, which has its own descriptor; None if there is no room."""
+        """Map the whole file into memory, so that its bytes can be read without a copy.
+
+        `access` is a mode of `mmap`, such as ``ACCESS_COPY``. Each mapping takes a descriptor
+        of its own. Return None if the process cannot afford another one, or if the system
+        refuses; `part_of` then copies the bytes instead.
+        """
         if MAPS_FILES and may_keep_another(self.fd):
             with contextlib.suppress(OSError):
                 return mmap.mmap(self.fd, 0, access=access)
         return None
 
     def part_of(self, mapping: mmap.mmap | None, ref: SharedRef) -> memoryview:
-        """Return the bytes that `ref` names from a mapping, or read them if it is None."""
+        """Return the bytes of one buffer in this file, whose offset and size are in `ref`.
+
+        `mapping` is what `mapped` has returned, and the result is a slice of it, without a
+        copy. If it is None, because the file could not be mapped, the bytes are read into new
+        memory.
+        """
         if mapping is None:
             return self.copy(ref)
         return memoryview(mapping)[ref.offset : ref.offset + ref.nbytes]
 
     def copy(self, ref: SharedRef) -> memoryview:
-        """Return a copy of the bytes of a buffer."""
+        """Read the bytes at `ref` from this file into new, writable memory, and return that.
+
+        This is the fallback if the process cannot afford to map the file, or to keep it open.
+        Raise SerializationError if the file is too short.
+        """
         copied, done = memoryview(bytearray(ref.nbytes)), 0
         while done < ref.nbytes:
             count = read_into(self.fd, copied[done:], ref.offset + done)
@@ -143,7 +190,11 @@ class MappedFile:
         return copied
 
     def buffer(self, ref: SharedRef) -> Buffer:
-        """Return a buffer that keeps this file open, or a copy if too many files are open."""
+        """Return a buffer with the bytes at `ref` in this file, for a message or a payload.
+
+        Normally it is a `SharedBuffer`, which copies nothing but keeps the file open. If too
+        many files are open, it is a copy, so that the process does not run out of descriptors.
+        """
         if not may_keep_another(self.fd):
             with contextlib.suppress(MemoryError, SerializationError):
                 return self.copy(ref)
@@ -165,13 +216,21 @@ REMOVED_AT_LOGOUT = (
 
 
 class Gone:
-    """Stands for shared memory that is gone; reading it raises an error with `reason`."""
+    """A stand-in for shared memory that this process cannot read, such as a deleted file.
+
+    With it as the holder of a buffer, the message can still be received and passed on. Only the
+    code that reads the data gets a SerializationError, whose text includes `reason`.
+    """
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Raise SerializationError with the reason why this shared memory cannot be read."""
+        """Raise SerializationError with the reason why this shared memory cannot be read.
+
+        A working `MemoryHolder` would return a writable view for each of `refs`. This one
+        stands in for lost memory, so the error reaches the code that tries to load the data.
+        """
         return [self.view(ref) for ref in refs]
 
     def view(self, ref: SharedRef) -> memoryview:
@@ -218,9 +277,11 @@ class Pieces:
 
     @classmethod
     def of(cls, block: memoryview, piece_bytes: int) -> Pieces:
-        """Return a buffer that consists of views of `block`, each of `piece_bytes`.
+        """Wrap a large `block` of bytes as a buffer of pieces, each of `piece_bytes`.
 
-        The last piece is smaller, and may be empty. The pieces never have to be joined.
+        So data that has arrived in one block can be forwarded in pieces like any other large
+        buffer. The pieces are views of `block`, so nothing is copied, and they never have to be
+        joined. The last piece is smaller, and may be empty.
         """
         made = cls(
             block[start : start + piece_bytes]
@@ -230,11 +291,20 @@ class Pieces:
         return made
 
     def view(self) -> memoryview:
-        """Return the bytes, read-only. Threads that call this at once may each join them."""
+        """Return the pieces of this large buffer as one contiguous, read-only block.
+
+        The first call joins them, and later ones reuse that block. So only code that needs the
+        content pays for the copy. There is no lock: threads that call this at once may each
+        join them.
+        """
         return self.own_view().toreadonly()
 
     def own_view(self) -> memoryview:
-        """Return writable bytes, for the only user of this buffer."""
+        """Return the pieces as one writable block, and join them if that is still to do.
+
+        It is the buffer's own memory, which saves a further copy of large data. So only a
+        caller that is the sole user of this buffer may write to it.
+        """
         if self._block is None:
             self._block = self._joined()
         return self._block
@@ -254,11 +324,12 @@ class Pieces:
 
 
 def new_block(nbytes: int) -> memoryview:
-    """Return writable memory, whose content is undefined.
+    """Allocate `nbytes` of writable memory, into which to receive or join a buffer.
 
-    Small blocks come from the heap, because the system takes 20 times as long to provide new
-    pages as Python to clear used ones. Large ones would be cleared while no other thread can
-    run, so the system clears them on first use, in huge pages if it has these.
+    Its content is undefined. The size decides which way is faster. Small blocks come from the
+    heap, because the system takes 20 times as long to provide new pages as Python to clear used
+    ones. Large ones would be cleared while no other thread can run, so the system clears them
+    on first use, in huge pages if it has these.
     """
     if nbytes < HUGE_PAGE_BYTES:
         return memoryview(bytearray(nbytes))
@@ -272,17 +343,30 @@ Buffer = WireFrame | SharedBuffer
 
 
 def size_of(buffer: Buffer) -> int:
-    """Return the size of a buffer in bytes."""
+    """Return the size in bytes of any kind of buffer, without reading or joining its data.
+
+    Use it instead of `len`, which fails for `SharedBuffer` and `Pieces`, and counts items, not
+    bytes, in a `memoryview`.
+    """
     return len(buffer) if isinstance(buffer, (bytes, bytearray)) else buffer.nbytes
 
 
 def is_gone(buffer: Buffer) -> bool:
-    """Return whether a buffer is known to be in memory that cannot be read."""
+    """Return whether a buffer only stands in for shared memory that cannot be read.
+
+    Reading it would raise SerializationError. So code that stores or copies data, as for the
+    history, asks first. This does not look at the memory, so it finds only losses that are
+    known.
+    """
     return isinstance(buffer, SharedBuffer) and isinstance(buffer.holder, Gone)
 
 
 def view_of(buffer: Buffer) -> memoryview:
-    """Return the bytes of a buffer, read-only. Raises the same errors as its `view`."""
+    """Return the bytes of any kind of buffer as one contiguous, read-only view.
+
+    So a reader need not care whether the data is plain bytes, lies in shared memory, or has
+    arrived in pieces, which this joins. Raise SerializationError if its shared memory is gone.
+    """
     if isinstance(buffer, SharedBuffer | Pieces):
         return buffer.view()
     return memoryview(buffer).toreadonly()
@@ -291,8 +375,9 @@ def view_of(buffer: Buffer) -> memoryview:
 def copies_of(buffer: Buffer, bounds: Sequence[int]) -> Iterator[bytes]:
     """Cut a buffer at the positions in `bounds`, and yield a copy of each part.
 
-    With ``[0, 3, 8]``, these are the bytes 0 to 2 and 3 to 7. Raise SerializationError if the
-    buffer's shared memory is gone.
+    With ``[0, 3, 8]``, these are the bytes 0 to 2 and 3 to 7. This takes single pickled items
+    out of a buffer that holds many. If the buffer lies in a file, only these parts are read,
+    without mapping it. Raise SerializationError if the buffer's shared memory is gone.
     """
     spans = itertools.pairwise(bounds)
     if type(buffer) is SharedBuffer and isinstance(file := buffer.holder, MappedFile):

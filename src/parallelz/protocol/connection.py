@@ -19,7 +19,11 @@ CONNECTION_FILE_VERSION = 1
 
 
 class Heartbeat(msgspec.Struct, frozen=True):
-    """Heartbeats on connections, which show that the network still works."""
+    """The settings for heartbeats, by which a cluster's processes notice a broken connection.
+
+    A heartbeat is sent every `period_s` seconds. A process that gets none for `timeout_s`
+    seconds connects again. Increase that on a slow or overloaded network.
+    """
 
     period_s: Annotated[
         float,
@@ -88,12 +92,19 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
     secret_key: str = ""
 
     def encode(self) -> bytes:
-        """Return the content of the file: JSON, indented for reading."""
+        """Return the bytes to write to a connection file: JSON, indented for people to read.
+
+        Clients and engines read that file to find the controller and to prove that they may
+        join. The bytes include the secrets for that, so the file must be private.
+        """
         return msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n"
 
     @classmethod
     def decode(cls, data: bytes) -> ConnectionInfo:
-        """Parse the content of a connection file.
+        """Parse the JSON of a connection file into the controller's addresses and secrets.
+
+        A client or an engine needs these to connect. The version is read first, so that a file
+        from another release of parallelz gets a clear error.
 
         Raises
         ------

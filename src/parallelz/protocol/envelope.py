@@ -45,7 +45,12 @@ strings."""
 
 
 class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
-    """The first frame of a transmission: its number, an acknowledgement, and the messages."""
+    """A numbered group of messages that one process sends to another in one transmission.
+
+    It is the first frame, and the messages' large buffers follow it. By its `number`, the
+    receiver accepts it once and in order, even if it is sent again after a broken connection.
+    It also acknowledges the envelopes that came in the other direction.
+    """
 
     number: int  # from 1; 0: never sent again (greetings, acknowledgements)
     acknowledged: int  # the receiver need not keep its envelopes up to this number
@@ -54,7 +59,11 @@ class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
 
 
 class RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame of a transmission, like `Envelope`, with its messages still encoded."""
+    """An `Envelope`, a numbered group of messages, decoded without its messages.
+
+    These stay msgpack bytes. So a sender can cheaply renumber an envelope for a new peer, and
+    the controller can read the number of one whose messages are invalid.
+    """
 
     number: int
     acknowledged: int
@@ -87,7 +96,11 @@ def pack(
 
 
 def encode(whole: object) -> bytes:
-    """Encode messages as msgpack, even if their strings contain invalid characters."""
+    """Encode an envelope, or a part of one, as msgpack for sending to another process.
+
+    Characters that UTF-8 cannot encode, as in some file names, are escaped instead of raising
+    an error. A message that cannot be encoded would block all later ones.
+    """
     try:
         return _encoder.encode(whole)
     except UnicodeEncodeError:
@@ -96,7 +109,11 @@ def encode(whole: object) -> bytes:
 
 
 def _sendable(part: object) -> object:
-    """Return a copy without lone surrogates, which file names may contain."""
+    """Return a copy of nested lists, dicts and strings that msgpack is able to encode.
+
+    Lone surrogates, which file names may contain, are invalid in UTF-8. They become backslash
+    escapes, so that one odd string does not keep a message from being sent.
+    """
     match part:
         case str():
             return sendable_text(part)
@@ -113,7 +130,11 @@ def with_shared(
     shared: Sequence[tuple[int, SharedRef]],
     take: Callable[[SharedRef], Buffer],
 ) -> Sequence[Buffer]:
-    """Return all buffers of an envelope in order: frames and those in shared memory.
+    """Return all large buffers of received messages, in the order in which they were sent.
+
+    Some came over the socket, as `frames`. For the others, the sender has only given addresses
+    in shared memory: `shared` has each with its position in the result, and `take` turns an
+    address into a buffer. After this merge, each message can take its buffers by their count.
 
     Raises
     ------
@@ -133,7 +154,12 @@ def with_shared(
 
 
 def check_counts(messages: Sequence[Message], count: int) -> None:
-    """Raise `msgspec.ValidationError` unless the messages announce exactly `count` frames."""
+    """Raise `msgspec.ValidationError` unless the messages announce exactly `count` frames.
+
+    A frame is a large buffer that travels beside the messages, and `count` is how many have
+    arrived. Each message takes as many as its ``frame_count`` says. With a wrong sum, it could
+    get the data of another, so the controller drops such an envelope.
+    """
     announced = 0
     for message in messages:
         frame_count = getattr(message, "frame_count", 0)
@@ -185,7 +211,11 @@ class Sender:
         self.acknowledged_count = 0
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Add a message with its `message.frame_count` buffers to the next envelope."""
+        """Queue a message, to be sent with all others that wait when `take` is next called.
+
+        Nothing is sent yet, so many small messages can share one envelope. `buffers` are the
+        large data that travel beside the message; there must be `message.frame_count` of them.
+        """
         self.waiting.append(message)
         if buffers:
             self._buffers.extend(buffers)
@@ -200,11 +230,21 @@ class Sender:
 
     @property
     def waiting_piece_count(self) -> int:
-        """How many pieces of large buffers the next envelope will have."""
+        """How many network pieces the large buffers of the queued messages consist of.
+
+        It measures the work of sending them. The controller limits that work in each turn of
+        its loop, so that large transfers do not delay small messages.
+        """
         return piece_count_of(self._buffers) if self._buffers else 0
 
     def take(self, acknowledged: int) -> list[WireFrame]:
-        """Return the frames of the next envelope, and keep it until it is acknowledged."""
+        """Pack all queued messages into the next numbered envelope; return the frames to send.
+
+        These are the encoded messages, and then their large buffers. The envelope is kept until
+        the other side acknowledges it, so that it can be sent again after a broken connection.
+        `acknowledged` goes with it, and is the number of the other side's last envelope that we
+        confirm.
+        """
         messages, self.waiting = self.waiting, []
         self.number = number = self.number + 1
         self.taken_count = count = self.taken_count + 1
@@ -241,9 +281,11 @@ class Sender:
         return frames
 
     def _view_for_strangers(self, buffer: SharedBuffer) -> memoryview | None:
-        """Return the bytes of a shared buffer if they must be sent over the socket.
+        """Return the bytes of a buffer in shared memory if they must be sent over the socket.
 
-        Return None if the other side can read shared memory, or if the bytes are gone.
+        That is so if the other side cannot read this memory, for example because it is on
+        another host. Return None if it can, or if the bytes are gone. Only the buffer's address
+        is sent then.
         """
         if self.shares_memory:
             return None
@@ -279,18 +321,27 @@ class Sender:
         self.acknowledge(self.number)
 
     def resend(self, received: int) -> list[list[WireFrame]]:
-        """Return the kept envelopes that the other side has not received."""
+        """Return the frames of each envelope to send again after a connection has broken.
+
+        On reconnecting, the other side reports `received`, the number of the last envelope that
+        it got. All later ones may have been lost, and are still kept here. The caller sends
+        them.
+        """
         return [frames for number, _, _, frames, _ in self._kept if number > received]
 
     def restart(self, first: Sequence[Item] = (), start: int = 0) -> list[list[WireFrame]]:
-        """Renumber the kept envelopes for a new process on the other side, and return them.
+        """Renumber the unacknowledged envelopes for a new process on the other side.
+
+        That process, such as a restarted controller, knows nothing of the earlier numbers.
+        Return the frames of each envelope, which the caller must send, so that no message is
+        lost.
 
         Parameters
         ----------
         first
             Messages that the new process must get first, in a separate envelope.
         start
-            See `Receiver.restart`.
+            The new numbers begin after this one; see `Receiver.restart`.
         """
         kept = list(self._kept)
         self._kept.clear()
@@ -308,22 +359,35 @@ class Sender:
 
     @property
     def kept_count(self) -> int:
-        """How many envelopes are unacknowledged."""
+        """How many envelopes of messages were sent, but not yet acknowledged by the peer.
+
+        They are kept for resending. Zero means that all have been delivered. A high count shows
+        a slow peer, to which live output is then not sent.
+        """
         return len(self._kept)
 
     def kept_messages(self) -> Iterator[msgspec.Raw]:
-        """Yield the messages of each unacknowledged envelope, still encoded."""
+        """Yield the encoded list of messages of each sent envelope that is unacknowledged.
+
+        These will be sent again if the controller is replaced. A client searches them for
+        tasks, because it must send the new controller their functions first.
+        """
         for _, _, _, frames, _ in self._kept:
             yield decode_raw(view_of(frames[0])).messages
 
 
 class Receiver:
-    """The receiving end of a link: accepts each envelope once and in order.
+    """Counts the envelopes that arrive from another process, to accept each once and in order.
+
+    An envelope is a numbered group of messages. Its sender keeps it until it is acknowledged,
+    and repeats it after a broken connection, so duplicates must be dropped. This also tracks
+    which number to acknowledge.
 
     Parameters
     ----------
     settles
-        Whether accepted envelopes are settled at once.
+        Whether an accepted envelope may be acknowledged at once. If not, that waits for a call
+        of `settle`, for example until its content is stored.
     """
 
     def __init__(self, *, settles: bool = False) -> None:
@@ -334,7 +398,12 @@ class Receiver:
         self.acked = 0  # the last number that was acknowledged to the sender
 
     def accept(self, number: int) -> bool:
-        """Return whether an envelope is the next one. Number 0 is always accepted."""
+        """Return whether to handle the envelope with this number; if so, count it as received.
+
+        Only the next in sequence is accepted. Any other is a duplicate or comes too early, and
+        must be dropped, so that each message is handled once and in order. Number 0 marks
+        greetings and bare acknowledgements, and is always accepted.
+        """
         if number == self.received + 1:
             self.received = number
             if self._settles:
@@ -353,17 +422,30 @@ class Receiver:
             self.settled = number
 
     def take_ack(self) -> int:
-        """Return the envelope number to acknowledge now, and note that this has been done."""
+        """Return the number of the last envelope whose receipt may be confirmed to its sender.
+
+        The caller must put it into its next transmission, because it counts as sent from here
+        on. The other side then drops the copies that it has kept for resending, up to that
+        number.
+        """
         self.acked = self.settled
         return self.acked
 
     def repeat_ack(self) -> None:
-        """Repeat the last acknowledgement, which may have been lost with a connection."""
+        """Mark the last acknowledgement as unsent, so that it goes out again after a reconnect.
+
+        It may have been lost with the old connection. The other side would then keep its copies
+        of messages that have long arrived. This method sends nothing itself.
+        """
         self.acked = 0
 
     @property
     def unsent_ack_count(self) -> int:
-        """How many envelopes could be acknowledged, but have not been yet."""
+        """How many received envelopes could be acknowledged, but have not been yet.
+
+        Their sender keeps them in memory until then. Acknowledgements normally travel with
+        other messages, and this count tells whether one must be sent on its own.
+        """
         return self.settled - self.acked
 
     def restart(self, start: int = 0) -> None:

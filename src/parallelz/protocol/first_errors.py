@@ -21,12 +21,21 @@ _END = "\nThe task was then retried.\n\n"
 
 
 def line_of(error: ErrorInfo) -> str:
-    """Return an error in one short line."""
+    """Return a task's error as one short line, such as ``ValueError: bad input``.
+
+    Long texts are clipped, and line breaks become spaces. So it fits into the sentence that
+    tells the user why a task was retried.
+    """
     return " ".join(clip(f"{error.ename}: {error.evalue}", LINE_LENGTH_MAX).split())
 
 
 def first_error_text(error: ErrorInfo, outputs: Outputs | None = None) -> str:
-    """Describe a failed attempt. The first line is a complete sentence."""
+    """Return the report on a task's first failed attempt, to be kept while it is retried.
+
+    A retry often fails only over what that attempt has left behind, so the user needs to see
+    the first error, too. The first line is a complete sentence, "The first attempt failed with
+    ...". The traceback follows, and what the task has printed (`outputs`), each clipped.
+    """
     parts = [FIRST_ATTEMPT + line_of(error), error.traceback]
     if outputs is not None and (
         printed := "".join(outputs.shown or (outputs.stdout, outputs.stderr))
@@ -49,10 +58,18 @@ def with_first_error(error: ErrorInfo | None, text: str) -> ErrorInfo:
 
 
 def first_error_in(traceback: str) -> str:
-    """Return the text that `with_first_error` has added to a traceback, or ""."""
+    """Return the report on a retried task's first failure from its traceback, or "".
+
+    `with_first_error` has put that text before the traceback of the last attempt. Clients take
+    it out to show the original cause, which the error of a retry may hide.
+    """
     return traceback.partition(_END)[0] if traceback.startswith(FIRST_ATTEMPT) else ""
 
 
 def headline(text: str) -> str:
-    """Return the first line of the text about a task's first failed attempt."""
+    """Return the first line of the report on a retried task's first failed attempt.
+
+    It reads like "The first attempt failed with OSError: disk full". Notes and status texts
+    quote it where the whole report, with its traceback, would be too long.
+    """
     return text.partition("\n")[0]

@@ -45,12 +45,21 @@ class Marker(NamedTuple):
     nbytes: int
 
     def encode(self) -> bytes:
-        """Return the bytes that a message carries instead of the large buffer."""
+        """Return this reference as the few bytes that a message carries instead of the data.
+
+        The large buffer itself stays on its host. The bytes are a fixed magic prefix, the sizes
+        and the offset, and the key; `marker_in` recognizes and decodes them.
+        """
         return _HEAD.pack(_MAGIC, *self[1:]) + self.key.encode()
 
 
 def marker_in(buffer: Buffer) -> Marker | None:
-    """Decode a buffer if it is a reference to data held on a host; return None if not."""
+    """Return the `Marker` that a message's buffer encodes, or None if it is ordinary data.
+
+    Large arguments and results stay on hosts, and messages carry only a marker, a small
+    reference with the key and position of the data. A receiver that finds one must fetch the
+    data before it can unpickle it.
+    """
     if not isinstance(buffer, bytes | bytearray | memoryview):
         return None
     if not _HEAD.size < size_of(buffer) <= _HEAD.size + KEY_LENGTH_MAX:
@@ -61,12 +70,21 @@ def marker_in(buffer: Buffer) -> Marker | None:
 
 
 def first_marker(buffers: Sequence[Buffer]) -> Marker | None:
-    """Return the reference in a payload's first buffer; None if it has the data itself."""
+    """Return the reference to a payload's data if that stayed on a host, and otherwise None.
+
+    `buffers` are those of one pickled argument or result. If it is large, each is replaced by a
+    `Marker`, and all have the same key. So the first one tells whether the data must be
+    fetched, under which key, and how large it is.
+    """
     return marker_in(buffers[0]) if buffers else None
 
 
 def markers_for(key: str, buffers: Sequence[Buffer]) -> list[Marker]:
-    """Return the position of each buffer when all are stored together as the value `key`."""
+    """Return a `Marker`, a small reference, for each buffer of a large argument or result.
+
+    A host stores all these buffers as one block under `key`, each at an aligned offset. This
+    computes that layout. Messages then carry the markers instead of the data.
+    """
     positions, end = [], 0
     for nbytes in map(size_of, buffers):
         offset = end + -end % ALIGNMENT
@@ -92,18 +110,31 @@ def task_of(key: str) -> TaskId:
 
 
 def owner_of(key: str) -> SessionId:
-    """Return the client for which the result with this key was computed."""
+    """Return the session id of the client whose task computed the large result with this key.
+
+    Hosts hold the result on behalf of that client, and it gets the notice if the data is lost.
+    The key contains the task's id, which names the client, even if the task was run again.
+    """
     return SessionId(session_of(task_of(key)).partition(RERUN_MARK)[0])
 
 
 def is_key(text: str) -> bool:
-    """Return whether a text can be a key, and therefore safely names a file."""
+    """Return whether a text has the form of a key, under which a host holds large data.
+
+    Keys arrive in messages, and become file names. So a text with a slash, a leading dot or
+    unprintable characters is refused, or it could name a file outside the store.
+    """
     is_plain = text.isascii() and text.isprintable() and "/" not in text
     return is_plain and "." in text[1:] and text[0] != "." and len(text) <= KEY_LENGTH_MAX
 
 
 def missing(nbytes: int) -> bytes:
-    """Return what stands for a buffer of `nbytes` that did not fit into the memory."""
+    """Return a small placeholder for a received buffer of `nbytes` that there is no memory for.
+
+    With it, the rest of the message still arrives. Otherwise the connection would break, and
+    the sender would repeat the message forever. `check_present` later raises MemoryError for
+    whoever needs the data.
+    """
     return _MARK + _SIZE.pack(nbytes)
 
 
@@ -136,13 +167,22 @@ class ValueBytes:
         self._offsets = [marker.offset for marker in markers_for("", buffers)]
 
     def part(self, offset: int, nbytes: int) -> memoryview:
-        """Return up to `nbytes` from an offset on, as far as they lie in one buffer."""
+        """Return a view, not a copy, of up to `nbytes` of this large value at `offset`.
+
+        The value consists of several buffers, and a view cannot span two. So it stops at the
+        end of the buffer that contains `offset`, and is empty in the padding between buffers.
+        `read` joins such parts.
+        """
         index = bisect_right(self._offsets, offset) - 1
         start = offset - self._offsets[index]
         return view_of(self.buffers[index]).cast("B")[start : start + nbytes]
 
     def read(self, offset: int, nbytes: int) -> bytes:
-        """Return exactly `nbytes`, with zeros between the buffers."""
+        """Return a copy of exactly `nbytes` of this large value, from `offset` on.
+
+        This makes one piece for a process that downloads the value. The range may span several
+        of its buffers, and the padding that aligns them is filled with zeros.
+        """
         parts: list[memoryview | bytes] = []
         end = offset + nbytes
         while offset < end:
@@ -151,5 +191,10 @@ class ValueBytes:
         return b"".join(parts)
 
     def buffer(self, marker: Marker) -> memoryview:
-        """Return the bytes of one buffer of this value; `marker` has its offset and size."""
+        """Return a view of the original buffer that `marker` stands for in a message.
+
+        Messages carry only such small references for a large argument or result. Once this
+        process has the whole value, this gives the real bytes for each, by the marker's offset
+        and size.
+        """
         return self.part(marker.offset, marker.nbytes)

@@ -32,12 +32,16 @@ class _Known(NamedTuple, Generic[T]):
 
 
 class KnownDefinitions(Generic[T]):
-    """The latest pickled functions that have arrived on a connection, by digest.
+    """A cache of the latest pickled functions that have arrived on a connection, by digest.
+
+    A function is sent once, and later tasks name it only by its digest, a hash. Beyond
+    `length_max` entries or `nbytes_max` bytes, the least recently used are forgotten. The
+    sender follows the same rules, so it knows what it must send again.
 
     Parameters
     ----------
     on_drop
-        Called with each definition that is forgotten.
+        Called with the digest of each definition that is forgotten.
 
     Attributes
     ----------
@@ -86,7 +90,10 @@ class KnownDefinitions(Generic[T]):
             self._forget(1)
 
     def get(self, digest: Digest) -> T:
-        """Return the definition for a task. Call this when the task *arrives*, in order.
+        """Return the pickled function that a task names by its hash, and mark it as used.
+
+        This may push the oldest functions out of the cache. Call it when the task *arrives*, in
+        order, because the sender mirrors this cache to know which functions it must send again.
 
         Raises
         ------
@@ -108,21 +115,40 @@ class KnownDefinitions(Generic[T]):
         return known.meaning
 
     def look_up(self, digest: Digest) -> T:
-        """Return a definition without counting it as used; raise KeyError if it is unknown."""
+        """Return the cached function or data with this hash, without counting it as used.
+
+        Both ends of the connection must forget entries in the same order, that of the tasks. So
+        any access that is not for an arriving task must use this instead of `get`. Raise
+        KeyError if the digest is unknown.
+        """
         return self._known[digest].meaning
 
     def forget_again(self) -> None:
-        """Switch `keeps_all` off, so that new definitions push out the oldest again."""
+        """Resume dropping the oldest pickled functions when this cache exceeds its limits.
+
+        A client that returns to a new controller sends the functions of all its earlier tasks
+        first, and `keeps_all` suspends the limits meanwhile. Call this when those tasks have
+        arrived. Nothing is dropped until the next new function comes.
+        """
         self.keeps_all = self._has_grown = False
 
     def _touch(self, digests: Sequence[Digest]) -> None:
-        """Mark these digests as the latest, in this order."""
+        """Mark these cached entries as the most recently used, so that they are dropped last.
+
+        They are the large values that a function reads, which must stay as long as it is in
+        use. Unknown digests are skipped.
+        """
         for digest in digests:
             if digest in self._known:
                 self._known.move_to_end(digest)
 
     def _forget(self, kept_count: int) -> None:
-        """Forget the oldest definitions beyond the limits, but never the latest."""
+        """Drop the least recently used functions and data until the cache fits its limits.
+
+        The latest `kept_count` entries are spared, because the current task needs them. If a
+        large value is dropped, so are the functions that read it. Nothing is dropped while
+        `keeps_all` is set.
+        """
         while (
             not self.keeps_all
             and len(self._known) > kept_count
@@ -144,13 +170,20 @@ class KnownDefinitions(Generic[T]):
 
 
 class SentDefinitions(KnownDefinitions[None]):
-    """Tracks which pickled functions the receiver of a connection still has.
+    """The sender's record of which pickled functions the receiver of a connection still has.
 
-    It forgets by the same rules as the receiver, but stores only digests and sizes.
+    A task names such a function only by its digest, a hash, which saves sending the code again.
+    This record forgets by the same rules as the receiver's cache, so the sender never has to
+    ask. It stores only digests and sizes.
     """
 
     def has(self, digest: Digest) -> bool:
-        """Return whether the receiver has a definition. Call this once per task, then `add`."""
+        """Return whether the receiver still has the pickled function with this hash.
+
+        If not, send the function before the task, and call `add`. Call this exactly once per
+        task, because it marks the function as used, just as the receiver will when the task
+        arrives.
+        """
         try:
             self.get(digest)
         except UnknownFunction:
@@ -160,9 +193,11 @@ class SentDefinitions(KnownDefinitions[None]):
     def add(
         self, digest: Digest, nbytes: int = 0, parts: Sequence[tuple[Digest, int]] = ()
     ) -> list[Digest]:
-        """Record that a function is sent; return the digests of data to send before it.
+        """Record that a pickled function is sent; return the digests of data to send first.
 
-        `parts` has the digest and size of each large value that the function reads.
+        Later tasks can then name it by `digest` alone. `nbytes` is its size. `parts` has the
+        digest and size of each large value that it reads, and the result lists those that the
+        receiver lacks.
         """
         missing = [(part, size) for part, size in parts if part not in self]
         for part, size in missing:

@@ -67,7 +67,11 @@ Otherwise a map in another thread could mistake these new files for the user's.
 
 
 def _renew_lock() -> None:
-    """Replace `_setting_up` in a new fork, which inherits it locked and may map, too."""
+    """Give a newly forked process its own, unlocked `_setting_up` lock.
+
+    The parent holds that lock while it forks workers, so the child inherits it locked. Without
+    a new one, a task that calls `parallelz.map` itself would hang.
+    """
     global _setting_up
     _setting_up = threading.Lock()
 
@@ -224,7 +228,12 @@ class _Run:
                 raise
 
     def close(self) -> None:
-        """Kill the map's remaining workers and its helper process, and close their files."""
+        """Kill the map's remaining workers and its helper process, and close their files.
+
+        This is the last step of each map, whether it has succeeded or not, so that no process
+        or descriptor is left behind. The helper is the `Guard`, which pauses or ends the
+        workers if the program is suspended or killed.
+        """
         with ExitStack() as stack:
             stack.callback(self._guard.stop)
             for child in self._children:
@@ -335,7 +344,12 @@ class _Run:
             self._fork(child.number)
 
     def _take_crash(self, child: Child) -> bool:
-        """Fail the task of a dead worker; return whether to fork another worker."""
+        """Fail the task in which the worker `child` died; return whether to fork another.
+
+        The subprocesses that it has left are ended. It is replaced only if the map goes on
+        after errors, and has tasks left. If the system killed it for lack of memory while other
+        workers ran, the map goes on with one worker less instead, and warns the user.
+        """
         if not self._job.call.return_exceptions:
             self._job.board.is_stopped[0] = True
         from parallelz.parallel_map.bare import failures
@@ -379,7 +393,12 @@ class _Run:
             )
 
     def _stop(self, error: BaseException) -> dict[int, object]:
-        """End the map because of an error or Ctrl-C; return the results that had finished."""
+        """End the map because of an error or Ctrl-C; return the results that had finished.
+
+        The dict maps the index of each finished item to its value. The user gets it as
+        ``error.results``, so that finished work is not lost. Running tasks are cancelled, and
+        after Ctrl-C, `error` gets a note about the task that has run longest.
+        """
         self._job.board.is_stopped[0] = True
         from parallelz.client.results.task_group import note_cancellation
 
@@ -401,7 +420,11 @@ class _Run:
         return self._collector.finished(states)
 
     def _cancel(self) -> None:
-        """End the workers and their subprocesses, after letting running tasks clean up."""
+        """End the workers and their subprocesses, because the map stops early.
+
+        Workers get SIGINT first, and the subprocesses of their tasks get SIGTERM, so that
+        running tasks can clean up. Any that still run after `GRACE_S` seconds are killed.
+        """
         pids = [child.pid for child in self._children]
         # First, because `subprocess.run` kills only its own child at an interrupt.
         programs = programs_of(pids, self._owner, self._since_s)

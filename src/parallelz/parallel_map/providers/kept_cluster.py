@@ -70,7 +70,11 @@ class _Keeper:
         disowned_by_forks(self)
 
     def disown(self) -> None:
-        """Forget the kept cluster without stopping it, because this process is a new fork."""
+        """Forget the idle cluster without stopping it, because this process is a new fork.
+
+        The parent keeps that cluster for its next map, so the child must neither use it nor
+        stop it at exit. This also sets up the empty state of a new keeper.
+        """
         self._lock = threading.Lock()
         self._idle: _Idle | None = None
         self._has_mapped = False
