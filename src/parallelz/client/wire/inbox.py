@@ -138,15 +138,12 @@ class Inbox:
             case EngineJoined():
                 engine_ids = [message.engine.engine_id]
                 self._definitions.versions.note_engines(message.packages, engine_ids)
-                if isinstance(message, EngineJoined):
-                    self._warn_of_setup(message.engine.peer)
+                self._warn_of_setup(message.engine.peer)
                 self._ledger.handle(message, buffers)
                 self._check_new_engines()
             case _ if isinstance(message, HeldMessage):
                 self.held.handle(message, buffers)
             case _:
-                if isinstance(message, EngineJoined):
-                    self._warn_of_setup(message.engine.peer)
                 self._ledger.handle(message, buffers)
                 self._check_new_engines()
 
