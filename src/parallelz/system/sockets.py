@@ -29,7 +29,10 @@ class Poller(Protocol):
     """Waits for descriptors, as `select.poll`. On Windows, these must be sockets."""
 
     def register(self, fd: int, events: int, /) -> None:
-        """Watch a descriptor."""
+        """Make `poll` report when this descriptor is ready for the `events`.
+
+        `events` is a bit mask of `READABLE` and `WRITABLE`.
+        """
 
     def unregister(self, fd: int, /) -> None:
         """Stop watching a descriptor."""
@@ -39,10 +42,17 @@ class Poller(Protocol):
 
 
 class EventQueue(Protocol):
-    """Waits for any number of descriptors at a constant cost, as `select.epoll`."""
+    """Waits for any number of descriptors at a constant cost, as `select.epoll`.
+
+    The controller uses this interface to serve the connections of all processes on its host in
+    one thread. Only Linux provides it.
+    """
 
     def register(self, fd: int, events: int, /) -> None:
-        """Watch a descriptor."""
+        """Make `poll` report when this descriptor is ready for the `events`.
+
+        `events` is a bit mask of `READABLE` and `WRITABLE`.
+        """
 
     def modify(self, fd: int, events: int, /) -> None:
         """Change the events for which a descriptor is watched."""
@@ -65,7 +75,10 @@ if sys.platform == "win32":
     NO_SIGPIPE = 0
 
     class _SelectPoller:
-        """A `Poller` for up to 512 sockets."""
+        """Waits until any of up to 512 sockets can be read or written, through `select.select`.
+
+        It is the `Poller` for Windows, which lacks `select.poll`.
+        """
 
         def __init__(self) -> None:
             self._events: dict[int, int] = {}
@@ -90,48 +103,83 @@ if sys.platform == "win32":
             return list(found.items())
 
     def new_poller() -> Poller:
-        """Return a poller that watches nothing yet."""
+        """Return an empty `Poller`, with which a thread can wait for several sockets at once.
+
+        Windows lacks `select.poll`, so this one imitates it with `select.select`.
+        """
         return _SelectPoller()
 
     def new_unix_socket() -> socket.socket:
-        """Return a socket whose address is a file, if `HAS_UNIX_SOCKETS`."""
+        """Raise OSError, because Python has no Unix domain sockets on Windows.
+
+        Callers check `HAS_UNIX_SOCKETS` first, and use TCP instead.
+        """
         raise _unsupported()
 
     def send_parts(line: socket.socket, parts: Sequence[memoryview]) -> int:
-        """Send as much of these buffers as one call takes; return the number of bytes."""
+        """Send as much of the first buffer as the socket takes; return the number of bytes.
+
+        Windows lacks `sendmsg`, which sends several buffers in one call. The caller calls again
+        with the rest.
+        """
         return line.send(parts[0])
 
     def yield_core() -> None:
-        """Let another process use this core, between two polls."""
+        """Let another process use this core, between two polls.
+
+        A loop that polls without sleeping calls this, because the peer whose message it awaits
+        may be waiting for the same core.
+        """
         time.sleep(0)
 
 else:
     NO_SIGPIPE = int(getattr(socket, "MSG_NOSIGNAL", 0))  # a flag of `send`
 
     def new_poller() -> Poller:
-        """Return a poller that watches nothing yet."""
+        """Return an empty `select.poll`, with which a thread can wait for several descriptors.
+
+        Callers use this function so that they also work on Windows, where it returns an
+        imitation.
+        """
         return select.poll()
 
     def new_unix_socket() -> socket.socket:
-        """Return a socket whose address is a file, if `HAS_UNIX_SOCKETS`."""
+        """Return an unconnected Unix domain socket, for talking to processes on this host.
+
+        Its address is a file, which a private directory can protect from other users. Check
+        `HAS_UNIX_SOCKETS` first, because on Windows this raises OSError.
+        """
         return socket.socket(socket.AF_UNIX)
 
     def send_parts(line: socket.socket, parts: Sequence[memoryview]) -> int:
-        """Send as much of these buffers as one call takes; return the number of bytes."""
+        """Send as much of these buffers as one call takes; return the number of bytes.
+
+        One system call sends the parts of a message to the socket `line`, without copying them
+        together first. The caller calls again with the rest. A closed connection raises an
+        error instead of SIGPIPE, where the system allows that.
+        """
         return line.sendmsg(parts, (), NO_SIGPIPE)
 
     yield_core = os.sched_yield
 
 
 def new_event_queue() -> EventQueue:
-    """Return a new `select.epoll`; raise OSError on systems other than Linux."""
+    """Return a new `select.epoll`; raise OSError on systems other than Linux.
+
+    The controller uses it to wait for the connections of all processes on its host, at a cost
+    that does not grow with their number.
+    """
     if sys.platform == "linux":
         return select.epoll()
     raise _unsupported()
 
 
 def peer_of(line: socket.socket) -> tuple[int, str]:
-    """Return the pid and user id of a Unix socket's peer process. Only for Linux."""
+    """Return the pid and user id of a Unix socket's peer process. Only for Linux.
+
+    The kernel supplies both, so they cannot be forged. The controller refuses other users by
+    the id, and both ends use the pid to notice that the other is stopped.
+    """
     if sys.platform == "linux":
         packed = line.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         pid, user_id, _ = _CREDENTIALS.unpack(packed)
@@ -140,7 +188,11 @@ def peer_of(line: socket.socket) -> tuple[int, str]:
 
 
 def keep_alive(line: socket.socket, *, idle_s: int, period_s: int, count: int) -> None:
-    """Probe an idle TCP connection, and break it after `count` probes without an answer."""
+    """Probe an idle TCP connection, and break it after `count` probes without an answer.
+
+    This notices a peer whose host has vanished without closing the connection. The system sends
+    the first probe after `idle_s` seconds of silence, and then one every `period_s`.
+    """
     line.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     idle = "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE"
     for name, value in {idle: idle_s, "TCP_KEEPINTVL": period_s, "TCP_KEEPCNT": count}.items():
@@ -149,7 +201,11 @@ def keep_alive(line: socket.socket, *, idle_s: int, period_s: int, count: int) -
 
 
 def hang_up(fd: int) -> None:
-    """Shut down a connection that a library owns, which then closes it. Not on Windows."""
+    """Shut down a connection that a library owns, which then closes it. Not on Windows.
+
+    This drops an unauthenticated peer from a socket of libzmq. Closing the descriptor itself
+    would be unsafe, because the library still uses it.
+    """
     if sys.platform == "win32":
         return  # its next call would fail with WSAESHUTDOWN, at which libzmq aborts the process
     # The descriptor may have been closed, and reused for something else, a moment ago.
@@ -158,7 +214,12 @@ def hang_up(fd: int) -> None:
 
 
 def received_bytes(fd: int) -> int:
-    """Return how many bytes have arrived on a connection; 0 if that is unknown."""
+    """Return how many bytes have arrived on a connection; 0 if that is unknown.
+
+    The kernel's count includes incomplete messages, which libzmq holds without showing them. So
+    it reveals an unauthenticated peer that is filling the memory. It works only for TCP on
+    Linux.
+    """
     if sys.platform == "linux":
         with (
             contextlib.suppress(OSError, struct.error),  # it was closed, or is a socket file

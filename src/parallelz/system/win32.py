@@ -22,12 +22,20 @@ def function(library: str, name: str, result: Any, *arguments: Any) -> Any:  # n
 
 
 def last_error(path: str | os.PathLike[str] | None = None) -> OSError:
-    """Return an OSError for the Windows call that has just failed in this thread."""
+    """Return an OSError for the Windows call that has just failed in this thread.
+
+    Functions that are called through `ctypes` only return a failure value, so the caller raises
+    this. `path` is the file to name in the message.
+    """
     return error_of(ctypes.get_last_error(), path)
 
 
 def error_of(code: int, path: str | os.PathLike[str] | None = None) -> OSError:
-    """Return the exception for an error code, of the same class as Python's own."""
+    """Return the OSError for a Windows error code, with the system's message and `path`.
+
+    It has the subclass that Python itself would raise, such as FileNotFoundError, so callers
+    can catch it in the same way on all systems.
+    """
     return OSError(0, ctypes.FormatError(code).rstrip(". "), path and os.fspath(path), code)
 
 

@@ -83,7 +83,11 @@ class _Segment:
         return nbytes <= self.nbytes and os.fstat(self.fd).st_nlink > 0
 
     def write(self, position: int, views: Iterable[memoryview]) -> list[int]:
-        """Write buffers from this position on; return their offsets."""
+        """Copy buffers into this shared memory file at `position`; return their offsets.
+
+        Other processes find each buffer by its offset, and read it in place. Each one after the
+        first starts at a multiple of `ALIGNMENT` bytes.
+        """
         offsets = []
         for view in views:
             offsets.append(position)
@@ -117,7 +121,11 @@ class HeldSegment:
         self._released.append(self.segment)
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
-        """Write data behind the part in use, and return the new end; 0 if there is no room."""
+        """Write data behind the part in use, and return the new end; 0 if there is no room.
+
+        This collects many small pickled items in one file of shared memory, where other
+        processes read them. The end is an offset in bytes. A failed write also returns 0.
+        """
         nbytes = len(data) if type(data) is bytes else sum(map(len, data))  # type: ignore[arg-type]
         segment, start = self.segment, self.end
         if (end := start + nbytes) > segment.nbytes:
@@ -131,12 +139,19 @@ class HeldSegment:
             return 0
 
     def buffer(self, start: int, end: int) -> SharedBuffer:
-        """Return the bytes from `start` to `end` of this file as a buffer in shared memory."""
+        """Return the bytes from `start` to `end` of this file as a buffer in shared memory.
+
+        Nothing is copied. A message can carry the buffer's location instead of its data, and
+        the file is not reused while the buffer exists.
+        """
         where = (self._owner, self.segment.number, self.generation)
         return SharedBuffer(SharedRef(*where, start, end - start), self)
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Return the bytes of a buffer in the segment."""
+        """Return a view of the bytes at the location `ref` in this file of shared memory.
+
+        This lets the process that has written a buffer read it again, without a copy.
+        """
         return Lease(self.segment.path, self.generation).view(ref)
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
@@ -202,7 +217,11 @@ class Arena:
 
     @property
     def used_count(self) -> int:
-        """About how many of its files in shared memory this process still needs."""
+        """About how many of its files in shared memory this process still needs.
+
+        A client stops packing small calls into shared memory when this gets too high, so that a
+        few unfinished tasks do not keep many files alive.
+        """
         return len(self._segments) - len(self._idle) - len(self._released)
 
     def copy_in(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
@@ -252,7 +271,11 @@ class Arena:
             return held
 
     def _write(self, views: Sequence[memoryview], nbytes: int) -> list[SharedBuffer]:
-        """Copy buffers that need `nbytes` into a segment; return [] if there is no room."""
+        """Copy buffers into a file of shared memory of their own, and return the copies.
+
+        `nbytes` is their total size, with padding. Return [] if there is no room or the write
+        fails; the data then goes over sockets instead.
+        """
         try:
             with self._lock:
                 held = self._begin(DATA_START + nbytes)
@@ -433,7 +456,11 @@ class Arena:
             self._close_segments()
 
     def disown(self) -> None:
-        """Close the files in a forked child, whose parent keeps using the arena."""
+        """Close the files in a forked child, whose parent keeps using the arena.
+
+        The child closes only its inherited descriptors and deletes nothing. Otherwise it would
+        keep the parent's locks alive, or write into memory that the parent uses.
+        """
         self._is_closed = True
         self._packing = None
         self._close_segments()

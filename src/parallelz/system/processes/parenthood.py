@@ -20,7 +20,10 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 def is_parent(pid: int) -> bool:
-    """Return whether this process's parent, which had this pid at first, is still running."""
+    """Return whether this process's parent, which had this pid at first, is still running.
+
+    A helper process checks this so that it does not keep running after its parent has died.
+    """
     if sys.platform == "win32":  # where an orphan keeps the pid of its parent
         try:
             with windows.Handle(pid) as parent, windows.Handle(os.getpid()) as own:
@@ -32,7 +35,11 @@ def is_parent(pid: int) -> bool:
 
 
 def is_orphan(parent_pid: int | None) -> bool:
-    """Return whether the parent with this pid has exited; always False for None."""
+    """Return whether the parent with this pid has exited; always False for None.
+
+    Supervisors and workers check this in order to stop when the process that started them is
+    gone. None means that there is no parent to watch.
+    """
     return parent_pid is not None and not is_parent(parent_pid)
 
 
@@ -75,6 +82,9 @@ if sys.platform == "win32":
 def adopting_orphans() -> Iterator[None]:
     """Become the parent of descendants whose own parent exits during the block.
 
+    A supervisor uses this so that engines which another process forks for it become its own
+    children, whose exit status it can collect.
+
     Before Linux 4.11, they must descend from a child that was forked in such a block, too.
 
     Raises
@@ -91,6 +101,8 @@ def adopting_orphans() -> Iterator[None]:
 
 def die_with_parent() -> None:
     """Have this process killed when its parent exits. Its forks do not inherit that.
+
+    This keeps a helper process from staying behind, even if it is busy or its parent is killed.
 
     Raises
     ------

@@ -24,7 +24,11 @@ def not_on_windows(what: str) -> str:
 
 
 def lead_group() -> None:
-    """Make this process and its later descendants a group. On Windows, they end with it."""
+    """Make this process and its later descendants a group. On Windows, they end with it.
+
+    One signal to the group then ends an engine together with the programs that its tasks have
+    started, and signals to the parent's group do not reach it.
+    """
     with contextlib.suppress(PermissionError):  # it leads a session, or its job allows no other
         if sys.platform == "win32":
             windows.enter_own_job()
@@ -33,7 +37,11 @@ def lead_group() -> None:
 
 
 def own_group() -> int:
-    """Return the leader of this process's group."""
+    """Return the id of this process's group, which is the pid of its leader.
+
+    A watchdog records it, so that its successor can end the whole group with `signal_group`. On
+    Windows, it is this process's own pid.
+    """
     if sys.platform != "win32":
         return os.getpgrp()
     return os.getpid()

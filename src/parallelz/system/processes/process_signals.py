@@ -26,7 +26,11 @@ else:
 
 
 def signals_named(*names: str) -> list[signal.Signals]:
-    """Return those of these signals that this system has."""
+    """Return the signals with these names, such as "SIGHUP", that this system has.
+
+    The others are left out, so that one list of signals also works on Windows, which lacks most
+    of them.
+    """
     return [signal.Signals[name] for name in names if name in signal.Signals.__members__]
 
 
@@ -56,6 +60,9 @@ _wake: Callable[[], object] | None = None
 def receive_signals(deliver: Callable[[int], object] = signal_self) -> None:
     """Let `send_signal` reach the handlers of this process.
 
+    Windows has no signals between processes, so this starts a thread there that listens for
+    emulated ones. On other systems it does nothing.
+
     Parameters
     ----------
     deliver
@@ -70,7 +77,11 @@ def receive_signals(deliver: Callable[[int], object] = signal_self) -> None:
 
 
 def wake_for_signals(wake: Callable[[], object] | None) -> None:
-    """Register a function that wakes the main thread when a child exits or a signal comes."""
+    """Register a function that wakes the main thread when a child exits or a signal comes.
+
+    A supervisor or controller that sleeps in its event loop then reacts at once, instead of at
+    its next timeout. None removes the function.
+    """
     global _wake
     if sys.platform == "win32":
         _wake = wake
@@ -81,7 +92,11 @@ def wake_for_signals(wake: Callable[[], object] | None) -> None:
 if sys.platform == "win32":
 
     def wake_main_thread() -> None:
-        """Call the function that was given to `wake_for_signals`."""
+        """Wake the main thread from its wait, with the function given to `wake_for_signals`.
+
+        On Windows, neither a child's exit nor an emulated signal interrupts a wait. So the
+        thread that notices one calls this.
+        """
         if (wake := _wake) is not None:
             wake()
 

@@ -59,7 +59,11 @@ _console_code_page = function("kernel32", "GetConsoleCP", UINT)
 
 
 class _BasicLimits(ctypes.Structure):
-    """The Windows structure JOBOBJECT_BASIC_LIMIT_INFORMATION, with a job object's flags."""
+    """The Windows structure JOBOBJECT_BASIC_LIMIT_INFORMATION, with a job object's flags.
+
+    A job object is a group of processes. `enter_own_job` sets the flag that makes Windows kill
+    all of them when their leader exits.
+    """
 
     _fields_ = (
         ("time_limits", ctypes.c_int64 * 2),
@@ -72,7 +76,11 @@ class _BasicLimits(ctypes.Structure):
 
 
 class _ExtendedLimits(ctypes.Structure):
-    """The Windows structure JOBOBJECT_EXTENDED_LIMIT_INFORMATION, to configure a job object."""
+    """The Windows structure JOBOBJECT_EXTENDED_LIMIT_INFORMATION, to configure a job object.
+
+    A job object is a group of processes. `enter_own_job` passes this structure to Windows, so
+    that the descendants of a process are killed when it exits.
+    """
 
     _fields_ = (
         ("basic", _BasicLimits),
@@ -149,7 +157,11 @@ class Handle:
         return (self._ticks()[0] - _TICKS_UNTIL_1970) / _TICKS_PER_S
 
     def cpu_s(self) -> float:
-        """Return the processor time that the process has used, in seconds."""
+        """Return the processor time that the process has used, in seconds.
+
+        It is the sum of user and kernel time, from which the CPU use of an engine and its
+        subprocesses is computed.
+        """
         return sum(self._ticks()[2:]) / _TICKS_PER_S
 
     def parent(self) -> int:
@@ -159,7 +171,11 @@ class Handle:
         return 0 if has_failed else int(basic[5])
 
     def end_by(self, number: int) -> None:
-        """Terminate the process at once, with an exit code that names this signal."""
+        """Terminate the process at once, with an exit code that names this signal.
+
+        This stands in for a fatal signal, which Windows lacks. `decode_exit` recovers `number`
+        from the exit code, so the parent can report the cause as on POSIX.
+        """
         with contextlib.suppress(PermissionError):  # it is ending already
             _winapi.TerminateProcess(self._handle, _BY_SIGNAL + number)
 
@@ -180,13 +196,23 @@ class Handle:
 
 
 def _event_of(pid: int, what: int | str) -> int:
-    """Create or open the Windows event that stands for the signal `what` to a process."""
+    """Create or open the Windows event that stands for the signal `what` to a process.
+
+    Windows has no signals between processes, so a sender sets this named event and the receiver
+    waits for it. `what` is a signal's number, or "running" for the event that detects a kill.
+    Return the event's handle.
+    """
     with Handle(pid) as process:
         return _checked(_create_event(None, 0, 0, process.event_name(what)))
 
 
 def listen(take: Callable[[int], object]) -> None:
-    """Call a function in another thread with each signal that this process gets."""
+    """Call a function in another thread with each signal that this process gets.
+
+    Windows has no signals between processes, so this waits for the named events that
+    `Handle.notify` sets instead. `take` gets the signal's number. This also marks the process
+    as running, for `noticing_kill`.
+    """
     events = [_event_of(os.getpid(), number) for number in _SIGNALS]
 
     def follow() -> None:
@@ -238,7 +264,11 @@ def enter_own_job() -> None:
 
 
 def is_alone_in_job() -> bool:
-    """Return whether this process has its own Windows job object, with no other member."""
+    """Return whether this process has its own Windows job object, with no other member.
+
+    A job object holds a process and its descendants. So True proves that this process has no
+    children, which saves a slow search through all processes.
+    """
     words = (DWORD * 12)()  # JOBOBJECT_BASIC_ACCOUNTING_INFORMATION
     if _own_job:
         _query_job(_own_job, _JOB_ACCOUNTING, words, ctypes.sizeof(words), None)
@@ -246,5 +276,9 @@ def is_alone_in_job() -> bool:
 
 
 def has_console() -> bool:
-    """Return whether this process has a console, with or without a window."""
+    """Return whether this process has a console, with or without a window.
+
+    If it has none, its children are started with a hidden console, because Windows would
+    otherwise open a window for each of them.
+    """
     return bool(_console_code_page())

@@ -11,7 +11,11 @@ _calls: dict[str, dict[str, Callable[[], object]]] = {}  # by module, and by the
 
 
 class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
-    """Finds modules through the other finders, and calls functions after their import."""
+    """An import hook that runs the callbacks of `call_after_import` once a module is loaded.
+
+    It sits first in `sys.meta_path`, and leaves the search itself to the other finders. So
+    parallelz can adapt a library such as joblib without importing it.
+    """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -44,6 +48,9 @@ _finder = _Finder()
 
 def call_after_import(name: str, function: Callable[[], object], *, now: bool = False) -> None:
     """Call a function each time that the module with this full name has been imported.
+
+    This lets parallelz adapt an optional library, such as joblib, without paying for its import
+    in programs that never use it.
 
     Each module of parallelz can register one function per name, so a later one replaces its
     earlier one. With `now`, the function is also called at once if the module is imported

@@ -22,7 +22,11 @@ Run = Callable[[], object]
 
 
 def awaited(value: object) -> object:
-    """Run a coroutine to its end and return its result; return any other value unchanged."""
+    """Run a coroutine to its end and return its result; return any other value unchanged.
+
+    A task's return value passes through this, so that ``async def`` functions work as tasks
+    like any others.
+    """
     if type(value) is not CoroutineType:
         return value
     with running_together([value]) as result_of:
@@ -73,7 +77,12 @@ def _run_until_done(task: Task[object], run: Run) -> None:
 
 
 def _cancel(tasks: Sequence[Task[object]], run: Run, cause: BaseException) -> None:
-    """Cancel tasks, and wait until they have ended or another interrupt arrives."""
+    """Cancel asyncio tasks, and wait until they have ended or another interrupt arrives.
+
+    This lets their ``finally`` blocks run, and keeps them from continuing during a later task.
+    `run` runs the event loop. `cause` is the error that led to the cancellation, and is ignored
+    if the tasks raise it again.
+    """
     for task in tasks:
         task.cancel()
     for task in tasks:

@@ -73,13 +73,21 @@ _SEND_CLASSES = ("send the classes of your program", "cloudpickle")
 
 
 def tracker_id_of(kind: type) -> str:
-    """Return the id by which cloudpickle recognises a class in all processes."""
+    """Return the id by which cloudpickle recognises a class in all processes.
+
+    A class that is pickled with its code carries this id, so that a process which knows the id
+    reuses its class instead of creating a duplicate. If the class has no id yet, it gets one.
+    """
     with _needed_to(*_SEND_CLASSES):
         return str(_module("cloudpickle.cloudpickle")._get_or_create_tracker_id(kind))
 
 
 def set_class_attributes(kind: type, attributes: dict[str, object]) -> None:
-    """Set the attributes of a class as cloudpickle does when it unpickles one by value."""
+    """Set the attributes of a class as cloudpickle does when it unpickles one by value.
+
+    Such a class travels with its code, and is first created empty. This fills in its methods
+    and class variables, for the classes that parallelz rebuilds itself, such as enumerations.
+    """
     with _needed_to(*_SEND_CLASSES):
         set_state = _module("cloudpickle.cloudpickle")._class_setstate
     set_state(kind, (attributes, {}))
@@ -119,7 +127,11 @@ set_handler: Callable[[int, Any], Any] = getattr(_plain_signal, "signal", signal
 
 
 def interrupt_sleep() -> None:
-    """Wake the main thread from `time.sleep` on Windows, if this Python allows that."""
+    """Wake the main thread from `time.sleep` on Windows, if this Python allows that.
+
+    An emulated signal does not end a sleep there. Without this, a sleeping task could not be
+    interrupted until its sleep was over.
+    """
     ctypes = _module("ctypes")
     with contextlib.suppress(AttributeError):
         event_of = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("_PyOS_SigintEvent", ctypes.pythonapi))
@@ -130,19 +142,31 @@ def interrupt_sleep() -> None:
 
 
 def clear_exit_handlers() -> None:
-    """Forget the `atexit` handlers that a fork has inherited."""
+    """Forget the `atexit` handlers that a fork has inherited.
+
+    They belong to the parent. If a worker ran them at its exit, it could, for example, delete
+    temporary files that the program still needs.
+    """
     with _needed_to("fork a process"):
         _module("atexit")._clear()
 
 
 def run_exit_handlers() -> None:
-    """Run the `atexit` handlers, which report their own errors."""
+    """Run the `atexit` handlers, which report their own errors.
+
+    A forked worker does not go through Python's normal exit, so the handlers that its tasks
+    have registered would otherwise never run.
+    """
     with _needed_to("run the exit handlers of a forked process"):
         _module("atexit")._run_exitfuncs()
 
 
 def join_threads() -> None:
-    """Wait for threads as Python does at its exit, which first stops idle executors."""
+    """Wait for threads as Python does at its exit, which first stops idle executors.
+
+    A forked worker does not go through Python's normal exit. It calls this at its end, so that
+    non-daemon threads which tasks have started can finish their work.
+    """
     with _needed_to("wait for the threads of a worker"):
         shutdown = _module("threading")._shutdown
     shutdown()
@@ -159,7 +183,11 @@ def stop_executors() -> None:
 
 
 def is_foreign_thread(thread: object) -> bool:
-    """Return whether a thread was started outside `threading`, for example by C code."""
+    """Return whether a thread was started outside `threading`, for example by C code.
+
+    `threading.enumerate` lists such a thread once it has run Python code. It must still count
+    as a library's thread when parallelz looks for the libraries that run threads.
+    """
     kind = getattr(_module("threading"), "_DummyThread", None)
     return (
         isinstance(thread, kind) if kind else getattr(thread, "name", "").startswith("Dummy-")
@@ -167,7 +195,11 @@ def is_foreign_thread(thread: object) -> bool:
 
 
 def is_being_imported(spec: object) -> bool:
-    """Return whether the module with this spec is being imported; False if that is unknown."""
+    """Return whether the module with this spec is being imported; False if that is unknown.
+
+    A fork uses this to find the modules that another thread of its parent had only half
+    executed, and that it must import again.
+    """
     return getattr(spec, "_initializing", False)
 
 
@@ -176,7 +208,11 @@ def _import_locks() -> dict[str, Private]:
 
 
 def imports_of_other_threads() -> set[str]:
-    """Return the names of the modules that other threads are importing, as far as known."""
+    """Return the names of the modules that other threads are importing, as far as known.
+
+    A fork would inherit these modules half imported, with locks that nobody releases. So the
+    program waits for them before it forks, and the fork cleans up any that remain.
+    """
     locks, free = _import_locks().copy(), (None, _thread.get_ident())
     return {name for name, lock in locks.items() if getattr(lock(), "owner", None) not in free}
 
@@ -187,7 +223,11 @@ def forget_import_lock(name: str) -> None:
 
 
 def renew_thread_id() -> None:
-    """Correct the main thread's `native_id` in a fork; newer Pythons do that themselves."""
+    """Correct the main thread's `native_id` in a fork; newer Pythons do that themselves.
+
+    Otherwise the worker's main thread would keep reporting the system's id of the parent's
+    thread.
+    """
     with contextlib.suppress(AttributeError):
         _module("threading").main_thread()._set_native_id()
 
@@ -217,7 +257,11 @@ def stop_recording_warnings() -> None:
 
 
 def base_executable() -> str:
-    """Return the interpreter behind a virtual environment; `sys.executable` if unknown."""
+    """Return the interpreter behind a virtual environment; `sys.executable` if unknown.
+
+    On Windows, the ``python.exe`` of a virtual environment only launches the real one. Children
+    are started with the real one, so that their pid is that of the interpreter.
+    """
     return getattr(sys, "_base_executable", sys.executable)
 
 
@@ -235,14 +279,22 @@ def note_changed_filters() -> None:
 
 
 def slot_names(kind: type) -> list[str]:
-    """Return the slots that pickle reads from objects of a class."""
+    """Return the names of the ``__slots__`` that pickle saves for objects of a class.
+
+    Inherited ones are included. Code that inspects or compares the contents of objects needs
+    them, because these attributes are not in ``__dict__``.
+    """
     with _needed_to("compare objects"):
         find = _module("copyreg")._slotnames
     return list(find(kind))
 
 
 def index_enum_member(member: Private) -> None:
-    """Add a member to its enumeration's table of values, if possible, for fast lookups."""
+    """Add a member to its enumeration's table of values, if possible, for fast lookups.
+
+    An enumeration that was pickled with its code gets its members' attributes after it is
+    created. This makes ``Color(value)`` find such a member by its restored value.
+    """
     with contextlib.suppress(AttributeError, TypeError):  # the latter if it is not hashable
         type(member)._value2member_map_.setdefault(member._value_, member)
 
@@ -260,7 +312,11 @@ def generators_of_tempfile(objects: Iterable[object]) -> list[object]:
 
 
 def reset_thread_executor(executor: Private) -> None:
-    """In a fork, make a `ThreadPoolExecutor` forget the parent's threads and queued calls."""
+    """In a fork, make a `ThreadPoolExecutor` forget the parent's threads and queued calls.
+
+    These threads do not exist in the fork, so a call submitted there could wait forever. After
+    this, the executor starts its own threads when a task uses it.
+    """
     threading = _module("threading")
     executor._threads, executor._work_queue = set(), _module("queue").SimpleQueue()
     executor._idle_semaphore, executor._shutdown_lock = threading.Semaphore(0), threading.Lock()
@@ -314,12 +370,20 @@ def forget_reusable_executor(executor: object) -> None:
 
 
 def raw_environment() -> Mapping[Any, Any]:
-    """Return the plain dictionary behind `os.environ` if possible; it is faster to compare."""
+    """Return the plain dictionary behind `os.environ` if possible; it is faster to compare.
+
+    The client compares it with an earlier copy, to warn if the program has changed environment
+    variables that its engines will not see.
+    """
     return getattr(os.environ, "_data", os.environ)
 
 
 def all_log_handlers() -> list[Any]:
-    """Return `logging`'s private list of all handlers, or else the root logger's handlers."""
+    """Return `logging`'s private list of all handlers, or else the root logger's handlers.
+
+    The list changes when the program adds a handler. So watching it is a cheap way to notice
+    that the logging configuration has changed.
+    """
     import logging
 
     return getattr(logging, "_handlerList", logging.root.handlers)
@@ -329,7 +393,11 @@ def all_log_handlers() -> list[Any]:
 
 
 def call_before_programs(callback: Callable[[Any], object]) -> None:
-    """Install a hook that is called with each `subprocess.Popen` before its process starts."""
+    """Install a hook that is called with each `subprocess.Popen` before its process starts.
+
+    This patches `Popen` for the whole process. A worker thus learns that its task starts a
+    subprocess, and can record the memory figures that later tell why that was killed.
+    """
     kind = _module("subprocess").Popen
     name = "_execute_child" if hasattr(kind, "_execute_child") else "__init__"
     start = getattr(kind, name)
@@ -344,6 +412,9 @@ def call_before_programs(callback: Callable[[Any], object]) -> None:
 
 def call_after_programs(callback: Callable[[Any], object]) -> None:
     """Install a hook that is called with each `subprocess.Popen` that gets its exit status.
+
+    This patches `Popen` for the whole process. A worker thus notices that a task's subprocess
+    was killed, by SIGTERM or for lack of memory, even if the task ignores the exit status.
 
     If this Python lacks the private method for that, the hook runs after each `wait`.
     """
@@ -365,6 +436,10 @@ def call_after_programs(callback: Callable[[Any], object]) -> None:
 
 def become_worker(alive_fd: int) -> None:
     """Make `multiprocessing` treat this fork as one of its child processes.
+
+    Tasks can then use `parent_process()`, inherited locks and queues as in a worker of the
+    standard `Pool`. The parent's children and finalizers are forgotten, so that this process
+    does not clean them up at its end.
 
     `alive_fd` is a pipe that breaks when the parent exits.
     """
@@ -390,18 +465,31 @@ def finalize_worker() -> None:
 
 
 def start_method_of(context: object) -> str | None:
-    """Return the start method of a `multiprocessing` context, such as "spawn"; or None."""
+    """Return the start method of a `multiprocessing` context, such as "spawn"; or None.
+
+    This lets users pass the result of `multiprocessing.get_context` as the ``context`` of a map
+    or pool. None means that the object is not such a context.
+    """
     return getattr(context, "_name", None)
 
 
 def has_resource_tracker() -> bool:
-    """Return whether this process is known to use `multiprocessing`'s resource tracker."""
+    """Return whether this process is known to use `multiprocessing`'s resource tracker.
+
+    The tracker is a helper process that removes `SharedMemory` blocks when its users have
+    exited. A worker that has not inherited the program's tracker would start its own, which
+    would remove blocks that the program still needs.
+    """
     module = sys.modules.get("multiprocessing.resource_tracker")
     return getattr(getattr(module, "_resource_tracker", None), "_fd", None) is not None
 
 
 def set_tracked(block: Private, *, is_tracked: bool) -> None:
-    """Tell the resource tracker whether to remove a `SharedMemory` when this process exits."""
+    """Tell the resource tracker whether to remove a `SharedMemory` when this process exits.
+
+    A worker turns this off for a block that it has only attached to. Otherwise its exit would
+    destroy a block that the program still uses.
+    """
     if getattr(block, "_track", True):
         with _needed_to("attach to a SharedMemory"):
             tracker = _module("multiprocessing.resource_tracker")
@@ -411,13 +499,20 @@ def set_tracked(block: Private, *, is_tracked: bool) -> None:
 
 
 def open_shared_block(name: str) -> int:
-    """Return a descriptor for a `SharedMemory`, without telling the resource tracker."""
+    """Open the `SharedMemory` block with this name, and return its file descriptor.
+
+    Unlike ``SharedMemory(name)``, this does not tell the resource tracker of `multiprocessing`,
+    which would remove the block when this process exits, although its owner still needs it.
+    """
     with _needed_to("attach to a SharedMemory"):
         return int(_module("_posixshmem").shm_open(f"/{name}", os.O_RDWR))
 
 
 def is_shared_ctype(obj: object) -> bool:
     """Return whether an object of `ctypes` is a `RawArray` or a `RawValue`.
+
+    These live in shared memory of `multiprocessing`, so a worker must attach to them instead of
+    getting a copy, or its writes would be lost.
 
     It goes by the class of an attribute, because a missed one would be copied silently.
     """
@@ -426,14 +521,22 @@ def is_shared_ctype(obj: object) -> bool:
 
 
 def place_of_shared_ctype(obj: Private) -> tuple[Private, int]:
-    """Return the shared memory that holds a `RawArray` or `RawValue`, and its offset."""
+    """Return the shared memory that holds a `RawArray` or `RawValue`, and its offset.
+
+    The memory is an arena of `multiprocessing.heap`, and the offset is in bytes. With both, a
+    worker can attach to the same bytes instead of getting a copy.
+    """
     with _needed_to("share a RawArray"):
         (arena, start, _), _ = obj._wrapper._state
     return arena, start
 
 
 def is_only_for_forks(obj: Private) -> bool:
-    """Return whether this is a lock of `multiprocessing` that has no name to open it by."""
+    """Return whether this is a lock of `multiprocessing` that has no name to open it by.
+
+    Only a fork can inherit such a lock. It cannot be sent to a process that is running already,
+    so the caller refuses to pickle it.
+    """
     module = sys.modules.get("multiprocessing.synchronize")
     with _needed_to("share a lock"):
         return module is not None and isinstance(obj, module.SemLock) and not obj._semlock.name
@@ -456,7 +559,11 @@ def as_if_spawning(duplicate: Callable[[int], object]) -> Iterator[None]:
 
 
 def call_at_end_of_import(spec: Private, function: Callable[[], object]) -> bool:
-    """Call a function when the running import of a module ends; False if none is running."""
+    """Call a function when the running import of a module ends; False if none is running.
+
+    `spec` is the module's ``__spec__``. This serves to take a snapshot of a module that is
+    itself importing parallelz, and so has not defined all its variables yet.
+    """
     if not getattr(spec, "_initializing", False):
         return False
     kind = type(spec)

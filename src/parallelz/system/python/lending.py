@@ -26,14 +26,22 @@ class Lender(Protocol):
 
     @property
     def has_waiting_task(self) -> bool:
-        """Whether the calling thread is running a task of this engine."""
+        """Whether the calling thread is running a task of this engine.
+
+        If so, a wait for results in this thread lends the engine to other tasks instead of
+        blocking it, which prevents a deadlock.
+        """
 
     @property
     def running_id(self) -> str:
         """The id of the running task, or "" if there is none; any thread may read it."""
 
     def after_each_task(self, function: Callable[[], object]) -> None:
-        """Call a function at the end of each task from now on. Its error fails the task."""
+        """Call a function at the end of each task from now on. Its error fails the task.
+
+        For example, this makes a task wait for the actor calls that it has made, so that their
+        errors are not lost.
+        """
 
     def run_meanwhile(self, timeout_s: float) -> bool:
         """Run one other task while the current one waits; return whether there was one.
@@ -42,7 +50,11 @@ class Lender(Protocol):
         """
 
     def stop(self, reason: str) -> None:
-        """Exit after the running task; the supervisor then starts a replacement."""
+        """Exit after the running task; the supervisor then starts a replacement.
+
+        This retires a worker of a pool. `reason` is reported to the controller. The workers of
+        a map without a pool ignore the request.
+        """
 
 
 lenders: list[Lender] = []
@@ -53,7 +65,11 @@ running_methods: list[str] = []
 
 
 def is_on_engine() -> bool:
-    """Return whether this process is an engine, so that its callers are tasks."""
+    """Return whether this process is an engine, so that its callers are tasks.
+
+    Library code checks this where it must act differently inside a task than in the user's
+    program, for example to lend the engine to other tasks while it waits for results.
+    """
     return bool(lenders)
 
 

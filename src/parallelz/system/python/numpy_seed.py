@@ -6,13 +6,21 @@ from typing import Any
 
 
 def is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
-    """Return whether ``numpy.random.seed`` was called, even without a number."""
+    """Return whether ``numpy.random.seed`` was called, even without a number.
+
+    `numpy_random` is the module `numpy.random`. A fork checks this to tell a seed that the user
+    has chosen, which it may have to keep, from a random state that it should replace.
+    """
     generator = numpy_random.mtrand._rand._bit_generator
     return getattr(generator, "_seed_seq", generator) is None
 
 
 def renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
-    """Reseed numpy's global generator randomly, so that `is_seeded` returns False."""
+    """Reseed numpy's global generator randomly, so that `is_seeded` returns False.
+
+    `numpy_random` is the module `numpy.random`. Without this, all forked workers would inherit
+    one state, and draw the same random numbers.
+    """
     if hasattr(numpy_random, "set_bit_generator"):
         numpy_random.set_bit_generator(numpy_random.MT19937())
     else:  # numpy before 1.24

@@ -38,7 +38,12 @@ def package_listing() -> str:
 
 
 def _packages_in(folder: str) -> Iterator[tuple[str, str]]:
-    """Yield the names and versions of the packages in a folder of `sys.path`."""
+    """Yield the names and versions of the packages in a folder of `sys.path`.
+
+    They are read from the names of the metadata folders, which is much faster than
+    `importlib.metadata`. In a folder from ``PYTHONPATH``, each module is also yielded, with the
+    folder's path as its version.
+    """
     entries = os.listdir(folder)
     for entry in entries:
         if entry.endswith("-info") and (found := _described_by(folder, entry)):
@@ -49,7 +54,12 @@ def _packages_in(folder: str) -> Iterator[tuple[str, str]]:
 
 
 def _described_by(folder: str, entry: str) -> tuple[str, str] | None:
-    """Return the name and version for a folder of metadata; None if it is something else."""
+    """Return the package name and version that an entry of a `sys.path` folder stands for.
+
+    For example, ``six-1.16.0.dist-info`` gives ``("six", "1.16.0")``. If the name of an
+    ``.egg-info`` has no version, its ``PKG-INFO`` is read. Return None if the entry is not the
+    metadata of a package.
+    """
     if found := _METADATA.fullmatch(entry):
         return found[1], found[2]
     if found := _UNNUMBERED.fullmatch(entry):  # as some packages of Debian have
@@ -62,7 +72,11 @@ def _described_by(folder: str, entry: str) -> tuple[str, str] | None:
 
 @functools.cache
 def _added_folders() -> frozenset[str]:
-    """Return the absolute folders in ``PYTHONPATH``; relative ones hold the user's project."""
+    """Return the absolute folders in ``PYTHONPATH``; relative ones hold the user's project.
+
+    ``module load`` adds such folders, whose packages often have no metadata. So their modules
+    are listed with the folder in place of a version.
+    """
     folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     return frozenset(map(os.path.normpath, filter(os.path.isabs, folders)))
 
@@ -102,5 +116,9 @@ def versions_in(listing: str) -> Mapping[str, str]:
 
 
 def canonical_name(distribution: str) -> str:
-    """Return the name of a distribution as package indexes write it."""
+    """Return the name of a distribution as package indexes write it.
+
+    For example, "Foo_Bar" becomes "foo-bar". Different spellings of one package then match when
+    the versions on the client and the engines are compared.
+    """
     return re.sub(r"[-_.]+", "-", distribution).lower()

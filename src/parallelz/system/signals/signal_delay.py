@@ -25,6 +25,10 @@ from parallelz.system.signals.signal_errors import NUMBERS
 class SignalDelay:
     """Postpones the program's signal handlers during a critical section of the main thread.
 
+    A handler may raise an exception, as that of Ctrl-C does. If that happened while the client
+    handles a message, a result could be lost. So signals are only noted after `hold`, and their
+    handlers run at `release`.
+
     Attributes
     ----------
     harmless
@@ -42,7 +46,11 @@ class SignalDelay:
 
     @property
     def is_due(self) -> bool:
-        """Whether this is the main thread, and a postponed signal handler is waiting to run."""
+        """Whether this is the main thread, and a postponed signal handler is waiting to run.
+
+        A loop that waits for messages checks this and returns early, so that Ctrl-C does not
+        have to wait for the next result.
+        """
         return bool(self._arrived) and threading.current_thread() is threading.main_thread()
 
     def hold(self, wake: Callable[[], object] = lambda: None) -> bool:
@@ -87,7 +95,11 @@ class SignalDelay:
                 self._run_handlers()
 
     def call_whole(self, function: Callable[[], object]) -> None:
-        """Call a quick function, and postpone signals such as Ctrl-C until it ends."""
+        """Call a quick function, and postpone signals such as Ctrl-C until it ends.
+
+        An interrupt then cannot leave its work half done, such as a future that has its result
+        but has not woken its waiters.
+        """
         is_holding = self.hold()
         try:
             function()
@@ -96,7 +108,12 @@ class SignalDelay:
                 self.release()
 
     def disown(self) -> None:
-        """Put the handlers back in a process that another thread has forked meanwhile."""
+        """End the postponing of signals in a fork, and restore the program's handlers.
+
+        If another thread forks while the main thread postpones signals, nobody in the child
+        would call `release`. The signals that are waiting belong to the parent, and are
+        dropped.
+        """
         self._arrived.clear()
         if self._is_on:
             self.release()

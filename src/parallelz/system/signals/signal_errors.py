@@ -49,7 +49,12 @@ def pass_on_signal_error(error: BaseException) -> None:
 
 
 def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
-    """Pickle an object; return False if that fails, as the user's own code may in any way."""
+    """Try to pickle an object with this pickler, and return whether that has succeeded.
+
+    This is for callers that have a fallback. Any exception counts as a failure, because
+    pickling runs the user's own code. Only one from a signal handler, such as a timeout, is
+    raised again.
+    """
     try:
         pickler.dump(obj)
     except Exception as error:  # noqa: BLE001 - see above

@@ -21,6 +21,9 @@ if sys.platform == "win32":
     class PeriodicTimer:
         """Calls a handler periodically in the main thread, which must start and stop it.
 
+        This lets the handler end a query that takes too long, even in the middle of a regular
+        expression. This is the version for Windows.
+
         The system calls a function of the interpreter that needs no GIL. A thread in Python
         would never run while `re` searches.
         """
@@ -50,7 +53,12 @@ else:
     _SIGALRM = int(signal.SIGALRM)
 
     class PeriodicTimer:
-        """Calls a handler periodically in the main thread, which must start and stop it."""
+        """Calls a handler periodically in the main thread, which must start and stop it.
+
+        It uses SIGALRM, and starts when it is created. So the handler can end a query that
+        takes too long, even in the middle of a regular expression, when no other thread could
+        run.
+        """
 
         def __init__(self, period_s: float, handler: Handler) -> None:
             self._before = signal.signal(_SIGALRM, handler)
@@ -75,7 +83,12 @@ else:
 
     @contextlib.contextmanager
     def without_alarm() -> Iterator[None]:
-        """Suspend the program's `signal.alarm` during a block, whose time still counts."""
+        """Suspend the program's `signal.alarm` during a block, whose time still counts.
+
+        An engine uses this while it runs another task inside one that waits, so that the
+        waiting task's timeout does not interrupt the wrong task. An alarm that became due
+        meanwhile fires right after the block.
+        """
         if not callable(handler := getsignal(_SIGALRM)):
             yield
             return

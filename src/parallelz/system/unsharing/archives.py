@@ -22,7 +22,12 @@ KINDS = (*_COMPRESSED, _ZIP, _ZIP_MEMBER)
 
 
 class _Output(NamedTuple):
-    """A compressed stream as it was before the fork, and the plain file below it."""
+    """A compressed stream as it was before the fork, and the plain file below it.
+
+    If a task finishes and closes the stream, this record lets the program close its own copy
+    without writing. `position` is the stream's position at the fork, which reveals later writes
+    of the program. `layers` are the Python objects of the plain `file`, with the raw one last.
+    """
 
     stream: Any
     position: int

@@ -73,7 +73,12 @@ def connections_among(
 
 
 def _is_stream(file: OpenDescriptor) -> bool:
-    """Return whether this is a connected stream socket, and not half of a nameless pair."""
+    """Return whether this is a connected stream socket, and not half of a nameless pair.
+
+    Such a socket usually leads to a server, such as a database, so forked workers must
+    disconnect from it. A pair from `socketpair`, as `multiprocessing` uses, is meant to be
+    shared.
+    """
     if sys.platform == "linux" and stat.S_ISSOCK(file.status.st_mode):
         with (
             contextlib.suppress(OSError),  # it is not connected

@@ -25,7 +25,12 @@ They are now read-only or unusable. If a task fails, its error gets a note about
 
 
 class OpenDescriptor(NamedTuple):
-    """One of the program's open file descriptors, as it was before workers were forked."""
+    """One of the program's open file descriptors, as it was before workers were forked.
+
+    A fork shares each file's position with the program. With this record, a worker can open the
+    file again or disconnect from it, and the program can notice that workers have written to
+    it.
+    """
 
     fd: int
     path: str
@@ -35,31 +40,52 @@ class OpenDescriptor(NamedTuple):
 
     @property
     def is_regular(self) -> bool:
-        """Whether it is a regular file."""
+        """Whether the descriptor leads to a regular file, and not to a pipe, socket or device.
+
+        Only such a file has a position, and can be opened again to give a worker its own.
+        """
         return stat.S_ISREG(self.status.st_mode)
 
     @property
     def is_pipe(self) -> bool:
-        """Whether it is a pipe."""
+        """Whether the descriptor is an end of a pipe, such as one to a subprocess.
+
+        Workers must take turns to write to a pipe, and must not read the program's answers from
+        one.
+        """
         return stat.S_ISFIFO(self.status.st_mode)
 
     @property
     def is_readable(self) -> bool:
-        """Whether it was opened for reading."""
+        """Whether the program has opened the file for reading, perhaps also for writing.
+
+        Workers that read such a file need their own positions, or they would move each other's.
+        """
         return not self.flags & os.O_WRONLY
 
     @property
     def is_writable(self) -> bool:
-        """Whether it was opened for writing."""
+        """Whether the program has opened the file for writing, perhaps also for reading.
+
+        Tasks could damage such a file through their inherited copy, so it is watched.
+        """
         return bool(self.flags & (os.O_WRONLY | os.O_RDWR))
 
     @property
     def always_appends(self) -> bool:
-        """Whether writes go to the end, whatever the position is."""
+        """Whether the file is in append mode, in which each write goes to its end.
+
+        Several workers can then write to it, as to a log, without overwriting each other's
+        data.
+        """
         return bool(self.flags & os.O_APPEND)
 
     def is_same_file_as(self, fd: int) -> bool:
-        """Return whether a descriptor now leads to this file."""
+        """Return whether the descriptor `fd` leads to the recorded file; False if it is closed.
+
+        It compares device and inode. This detects a number that was reused for another file, or
+        a duplicate of the standard output.
+        """
         try:
             return os.path.samestat(os.fstat(fd), self.status)
         except OSError:
@@ -103,11 +129,20 @@ class OpenDescriptor(NamedTuple):
         return True
 
     def disconnect(self) -> None:
-        """Make reads and writes fail in this process, as if a connection had been dropped."""
+        """Make reads and writes fail in this process, as if a connection had been dropped.
+
+        A forked worker does this to the program's connections, so that it cannot read answers
+        that are meant for another process. The number then refers to an unconnected socket, and
+        the program's own connection stays open.
+        """
         self.replace_with(socket.socket().detach())
 
     def replace_with(self, new: int) -> None:
-        """Make this descriptor's number refer to the file of `new`, and close `new`."""
+        """Make this descriptor's number refer to the file of `new`, and close `new`.
+
+        The Python objects that hold the number then use the other file without noticing. That
+        is how a forked worker stops sharing a position or a connection with the program.
+        """
         os.dup2(new, self.fd, inheritable=os.get_inheritable(self.fd))
         os.close(new)
 
@@ -143,7 +178,11 @@ def may_have_owner(fd: int) -> bool:
 
 
 def write_whole(file: OpenDescriptor, data: bytes) -> None:
-    """Write all the data, without that of another worker in between."""
+    """Write all of `data` to a file or pipe that several forked workers share.
+
+    The data of another worker does not get in between, so the lines of a task stay together. A
+    pipe is locked meanwhile, because it takes only 4 KiB in one piece.
+    """
     if sys.platform != "win32":
         if file.is_pipe:  # unlike a file, it takes only 4 KiB in one piece
             fcntl.lockf(file.fd, fcntl.LOCK_EX)
@@ -156,7 +195,11 @@ def write_whole(file: OpenDescriptor, data: bytes) -> None:
 
 
 def damage_text(path: str) -> str:
-    """Return the warning that tasks write to a file which the program has open."""
+    """Return the warning that tasks write to a file which the program has open.
+
+    The text names the file, explains that data may be lost because each worker has its own copy
+    of the writing object, and advises writing after the map.
+    """
     return (
         f"tasks write to the file {path!r}, which your program has open. Each worker has its"
         f" own copy of the writing object, so data may be lost or damaged. {WRITING_ADVICE}"

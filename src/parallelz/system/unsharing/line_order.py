@@ -33,13 +33,21 @@ class LineOrder:
         self._writers = shared_numbers(max((each.fd + 1 for each in files), default=0))
 
     def note_write(self, fd: int) -> None:
-        """In a worker, record that this worker has written text to this descriptor."""
+        """In a worker, record that this worker has written text to this descriptor.
+
+        The record is in shared memory. If a second worker writes to the same file, the program
+        can warn after the map that the lines may be out of order.
+        """
         pid = os.getpid()
         if self._writers[fd] != pid:
             self._writers[fd] = _SEVERAL if self._writers[fd] else pid
 
     def warnings(self) -> Iterator[str]:
-        """In the program, yield one warning if several workers have written to a text file."""
+        """In the program, yield one warning if several workers have written to a text file.
+
+        It tells the user that the lines may not be in the order of the map's items, as they
+        would be after a plain loop. It is given only once.
+        """
         if paths := [each.path for each in self._files if self._writers[each.fd] == _SEVERAL]:
             self._files = []
             others = f" and {len(paths) - 1} more" if paths[1:] else ""

@@ -38,7 +38,11 @@ def outputs_among(files: Iterable[OpenDescriptor]) -> list[OpenDescriptor]:
 
 
 def _is_log_of_parent(file: OpenDescriptor) -> bool:
-    """Return whether the parent process prints to a file, as that of pytest's workers does."""
+    """Return whether the parent process prints to a file, as that of pytest's workers does.
+
+    Such a file is the parent's standard output or error. It can grow during a map without any
+    task writing to it, so a change must not cause a warning.
+    """
     for fd in (1, 2):
         with contextlib.suppress(OSError):
             if os.path.samestat(file.status, os.stat(f"/proc/{os.getppid()}/fd/{fd}")):
@@ -47,7 +51,11 @@ def _is_log_of_parent(file: OpenDescriptor) -> bool:
 
 
 def _is_database(file: OpenDescriptor) -> bool:
-    """Return whether a file belongs to SQLite, whose locks keep writers apart."""
+    """Return whether a file belongs to SQLite, whose locks keep writers apart.
+
+    Processes share such a file on purpose, so a change to it during a map needs no warning. It
+    is recognized by its header, or by a suffix such as ``-wal``.
+    """
     header = b""
     with contextlib.suppress(OSError):  # it is write-only
         header = read_at(file.fd, len(_SQLITE_HEADER), 0)

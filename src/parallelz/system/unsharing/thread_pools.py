@@ -15,7 +15,12 @@ _RESETS = {
 
 
 def kinds() -> tuple[type, ...]:
-    """Return the classes of the pools and event loops that `reset` can repair in a fork."""
+    """Return the classes of the pools and event loops that `reset` can repair in a fork.
+
+    Before a map forks, the caller collects the program's instances of these classes, because
+    they would not work without the parent's threads. Only classes that are imported are
+    returned.
+    """
     return imported(*_RESETS)
 
 
