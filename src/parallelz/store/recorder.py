@@ -129,11 +129,19 @@ class Recorder:
 
     @property
     def is_behind(self) -> bool:
-        """Whether some records that have arrived are not in the database yet."""
+        """Whether some records that have arrived are not in the database yet.
+
+        That happens while the database fails, for example because it is locked or full. The
+        process must then neither acknowledge these records nor exit, or they could be lost.
+        """
         return bool(self._kept)
 
     def next_deadline_s(self) -> float:
-        """Return when to call `handle` even if no message has arrived."""
+        """Return when to call `handle` even if no message has arrived, by the clock of `now_s`.
+
+        The recorder then has work of its own: to retry a failed database, to delete old tasks,
+        to turn its journal into rows, or to do housekeeping that it has put off.
+        """
         if self._trouble is not None:
             return self._retry_s
         return min(self._cull_s, self._folding.due_s(), self._rest_s)
@@ -290,7 +298,11 @@ class Recorder:
 
     @property
     def _urgent_bytes(self) -> int:
-        """How many bytes of the journal to turn into rows at once if somebody is waiting."""
+        """How many bytes of the journal to turn into rows per transaction when in a hurry.
+
+        The journal holds records that queries cannot see yet. The recorder hurries if, for
+        example, a query is waiting. The amount is smaller if the history has a low size limit.
+        """
         return min(self._budget.step_bytes, URGENT_BYTES_MAX)
 
     def _hurry(self, store: Store, now_s: float) -> None:
@@ -308,7 +320,11 @@ class Recorder:
             pass
 
     def _fold(self, store: Store, bytes_max: int = FOLDED_BYTES_MAX) -> bool:
-        """Turn the first entries of the journal into rows; return whether there were any."""
+        """Turn the oldest entries of the journal into rows; return whether there were any.
+
+        The journal is a table to which records are appended quickly, but queries only see rows.
+        One call takes about `bytes_max`. Invalid records are dropped and reported.
+        """
         bad: list[Exception] = []
         entry_count = _fold_first(store, bad, bytes_max)
         if not entry_count:
@@ -374,7 +390,11 @@ class Recorder:
         self._lost_count = 0
 
     def _cull(self, store: Store, now_s: float) -> None:
-        """Delete some of the tasks that exceed the limits, if that is due."""
+        """Delete some old tasks if the history exceeds its limits and a check is due.
+
+        This keeps the database from growing without end. If the store has deleted something,
+        the next check is due at once, and otherwise after `CULL_PERIOD_S`.
+        """
         if not self._limits.has_limits:
             self._cull_s = math.inf
         elif now_s >= self._cull_s:
@@ -417,7 +437,11 @@ class Recorder:
 
 @cache
 def _arguments_of(method: str) -> type[msgspec.Struct]:
-    """Return a struct that checks the arguments for a method of `Store`."""
+    """Return a msgspec struct whose fields are the parameters of this method of `Store`.
+
+    A question to the history names such a method. Decoding its arguments as this struct rejects
+    unknown names and wrong types before the method is called.
+    """
     signature = inspect.signature(getattr(Store, method), eval_str=True)
     fields = [
         (
@@ -432,7 +456,11 @@ def _arguments_of(method: str) -> type[msgspec.Struct]:
 
 
 def fold_journal(store: Store) -> None:
-    """Turn the whole journal of a store into rows, and warn of records that are lost."""
+    """Turn the whole journal of a store into rows, and warn of records that are lost.
+
+    The journal is the table in which new records wait, and queries do not see it. So this is
+    needed to read all tasks from the history of a killed cluster.
+    """
     bad: list[Exception] = []
     while _fold_first(store, bad):
         pass
@@ -469,7 +497,11 @@ def _frames_of(records: Sequence[Unwritten]) -> list[Buffer]:
 
 
 def _fitting_count(raws: Sequence[Unwritten], bytes_max: int) -> int:
-    """Return how many records fit into one transaction, at least one."""
+    """Return how many of the first records fit into `bytes_max`, but at least one.
+
+    The recorder writes that many in one step, which keeps its transactions small. The count
+    never exceeds `WRITTEN_COUNT_MAX`.
+    """
     count = size = 0
     for raw in raws[:WRITTEN_COUNT_MAX]:
         size += len(raw)
@@ -482,7 +514,11 @@ def _fitting_count(raws: Sequence[Unwritten], bytes_max: int) -> int:
 def _decoded(
     raws: Iterable[Unwritten], bad: list[Exception], *, as_views: bool
 ) -> list[Record]:
-    """Decode records; append the errors of invalid ones to `bad`."""
+    """Decode the controller's serialized records into objects that a store can write.
+
+    Invalid ones are skipped and their errors appended to `bad`, so that they do not block the
+    others. `as_views` allows large items to be memoryviews instead of copies.
+    """
     records = []
     for raw in raws:
         try:

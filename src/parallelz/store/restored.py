@@ -26,7 +26,11 @@ PAGE_BYTES_MAX = 4 * 1024 * 1024
 
 
 class RestoredTask(msgspec.Struct, frozen=True):
-    """An unfinished task that was read from the history, or several such tasks of a map."""
+    """An unfinished task that was read from the history, or several such tasks of a map.
+
+    A restarted controller queues it again, so it has the pickled arguments, the options and the
+    digest of the function. For several tasks, `items` has the arguments of each.
+    """
 
     task_id: TaskId
     client: SessionId
@@ -40,7 +44,11 @@ class RestoredTask(msgspec.Struct, frozen=True):
     items: list[bytes] | RangeCalls | None = None  # of a slice that begins with this task
 
     def singles(self) -> list[RestoredTask]:
-        """Return one object for each task that this one stands for."""
+        """Return one object for each task that this one stands for, with its id and arguments.
+
+        An object with `items` stands for consecutive tasks of a map. A restarted controller
+        splits it if it cannot queue them together, as when their arguments are missing.
+        """
         if self.items is None:
             return [self]
         return [
@@ -77,7 +85,12 @@ class Restored(msgspec.Struct):
 
 
 class Ends(msgspec.Struct):
-    """The history's answer to the question how some tasks have ended."""
+    """The history's answer to the question how the tasks with certain ids have ended.
+
+    A client or a restarted controller asks for outcomes that it has not received. Results can
+    be large, so an answer may cover only the first `looked_up_count` ids. Of these, `pending`
+    lists the unfinished tasks, and `ended` has the outcomes of the finished ones.
+    """
 
     looked_up_count: int  # how many ids the answer covers; ask again for the rest
     pending: list[TaskId]  # recorded tasks among these that have not ended
@@ -102,7 +115,11 @@ def task_from(record: Mapping[str, Any]) -> RestoredTask:
 
 
 def frames_in(column: bytes | None) -> list[bytes]:
-    """Decode a database column that holds a list of buffers as msgpack; NULL gives []."""
+    """Decode a database column that holds a list of buffers as msgpack; NULL gives [].
+
+    The buffers are large parts of a pickled function, argument or result, such as the data of
+    arrays. The pickle cannot be loaded without them.
+    """
     return msgspec.msgpack.decode(column, type=list[bytes]) if column else []
 
 

@@ -74,7 +74,11 @@ _room_bytes: dict[tuple[Path, int], int] = {}
 
 
 class CacheEntry(NamedTuple):
-    """The cached results of one version of a function."""
+    """A summary of the cached results of one version of a function, from `Cache.list`.
+
+    It shows what takes room in the cache: the function's name, the number of results, their
+    size in bytes, and when they were last used.
+    """
 
     function: str
     result_count: int
@@ -126,7 +130,11 @@ class Cache:
 
     @property
     def bytes_max(self) -> int:
-        """The limit in bytes."""
+        """The size limit in bytes, beyond which the least recently used results are deleted.
+
+        It comes from the constructor or ``PARALLELZ_CACHE_BYTES_MAX``. Otherwise it is the
+        limit with which the directory was last used, which is 10 GB at first.
+        """
         if self._chosen_bytes is not None:
             return self._chosen_bytes
         return _stored_limit(self._root)
@@ -196,14 +204,20 @@ class Cache:
     def has_shelves(self, name: str, *, other_than: bytes) -> bool:
         """Return whether the cache has another version of the function `name`.
 
-        Versions whose digests begin with `other_than` do not count.
+        Versions whose digests begin with `other_than` do not count. All digests since release
+        0.2.0 have the same beginning, so this shows whether to look for results of older
+        releases.
         """
         start = f"{_slug(name)}-{other_than.hex()}"
         return any(not p.name.startswith(start) for p in self._root.glob(f"{_slug(name)}-*"))
 
     @property
     def digests_folder(self) -> Path:
-        """Where to remember the digests of large files."""
+        """The folder in which the cache remembers the digests of large input files.
+
+        The cache compares digests to notice that an input has changed. With this folder, an
+        unchanged file is read only once.
+        """
         return self._checked_root() / "digests"
 
     def _checked_root(self) -> Path:
@@ -225,12 +239,20 @@ class Cache:
 
 
 def auxiliary_key(*parts: bytes) -> bytes:
-    """Return a cache key for bookkeeping data, which is not counted among the results."""
+    """Return a cache key for bookkeeping data, which is not counted among the results.
+
+    An example is a note about the files that a cached call has used. The key is the digest of
+    `parts`, with an ending that marks it as such data.
+    """
     return digest_of(parts)[: -len(AUXILIARY)] + AUXILIARY
 
 
 def name_of(function: object) -> str:
-    """Return the name under which the results of a function are listed."""
+    """Return the name under which the cache lists and clears the results of a function.
+
+    That is its ``__name__``. A `functools.partial` has the name of the function that it wraps,
+    and a callable object without a name has that of its class.
+    """
     while isinstance(function, functools.partial):
         function = function.func
     return str(getattr(function, "__name__", type(function).__name__))
@@ -258,7 +280,10 @@ class Shelf:
 
     @property
     def written_s(self) -> float:
-        """When the last result was added, as a Unix time."""
+        """When the last result was added to this folder, as a Unix time; 0 if it is empty.
+
+        If an input file was modified later than this, the cached results may be out of date.
+        """
         return max((each.st_mtime for each in _statuses_in(self.path).values()), default=0.0)
 
     @property
@@ -480,7 +505,11 @@ def _statuses_in(directory: Path) -> dict[str, os.stat_result]:
 
 
 def _usage(root: Path) -> list[tuple[float, int, Path]]:
-    """Return the last use, size and path of each function's cache folder, oldest first."""
+    """Return the last use, size and path of each function's cache folder, oldest first.
+
+    `root` is the cache's folder. The time is a Unix time, and the size is in bytes. They decide
+    which results are deleted when the cache is full.
+    """
     found = []
     for name, status in _statuses_in(root).items():
         if _SHELF_NAME.fullmatch(name):

@@ -267,7 +267,11 @@ def shared_by_tasks(record: SubmissionRecord) -> Row:
 
 
 def ended_row(row: Row, end: Row) -> Row:
-    """Return a task's row with its outcome columns set to `end`, if it is still pending."""
+    """Return a task's row with its outcome columns set to `end`, if it is still pending.
+
+    Otherwise return the row unchanged. Records may arrive twice after a broken connection, and
+    the history keeps the first outcome.
+    """
     return row[:END] + end if row[STATUS] == PENDING else row
 
 
@@ -281,7 +285,11 @@ def orphan_row(task_id: str, end: Row) -> Row:
 
 
 def legible(record: dict[str, object]) -> dict[str, object]:
-    """Decode the columns ``after``, ``follow`` and ``tags`` of a task in place; return it."""
+    """Decode the columns ``after``, ``follow`` and ``tags`` of a task in place; return it.
+
+    The database stores these dependencies and tags as bytes, but a query should return lists of
+    task ids and a dictionary. Missing columns are skipped.
+    """
     for key in ("after", "follow"):
         value = record.get(key)
         if isinstance(value, bytes):
@@ -293,19 +301,30 @@ def legible(record: dict[str, object]) -> dict[str, object]:
 
 
 def _error_columns(error: ErrorInfo) -> Row:
-    """Return the columns of an error. A retry that has succeeded only has a traceback."""
+    """Return the history's columns for a task's error: type name, message and traceback.
+
+    A task that has succeeded on a retry keeps only the traceback of its first error; the other
+    two are None, because it has not failed.
+    """
     if not error.ename and first_error_in(error.traceback):
         return None, None, error.traceback
     return error.ename, error.evalue, error.traceback
 
 
 def _number(value: float) -> float | None:
-    """Replace NaN by None, because databases treat NaN differently."""
+    """Return a time as it is to be stored in the history: NaN becomes None.
+
+    SQLite turns NaN into NULL and PostgreSQL keeps it, so their queries would otherwise differ.
+    """
     return None if isnan(value) else value
 
 
 def _times(started_s: float, completed_s: float, ended_s: float) -> Row:
-    """Return when a task started, when it completed, and when the controller knew that."""
+    """Return a task's values for the history's columns started, completed and received.
+
+    `ended_s` is when the controller learned of the end. A time of 0 or NaN is unknown, as for a
+    task that never ran: the start then becomes None, and the completion `ended_s`.
+    """
     return (
         started_s if started_s and not isnan(started_s) else None,
         completed_s if completed_s and not isnan(completed_s) else ended_s,
@@ -314,7 +333,11 @@ def _times(started_s: float, completed_s: float, ended_s: float) -> Row:
 
 
 def _marks(options: TaskOptions | None) -> Row:
-    """Return the values for label, tags, after, follow and options."""
+    """Return the values of the history's columns that come from a task's `options`.
+
+    These are the label, the tags, the ids of the dependencies `after` and `follow`, and all
+    options as msgpack. The first four have columns of their own so that queries can use them.
+    """
     if options is None:
         return _UNMARKED
     after, follow = options.after, options.follow

@@ -95,17 +95,29 @@ def key_of(*parts: object) -> bytes:
 
 
 def result_key(item: int) -> bytes:
-    """Return the key under which the result of the item with this index is saved."""
+    """Return the key of a successful result in the log files of a saved map.
+
+    `item` is the index in the map. The key does not depend on the task, so the result is found
+    even if the item was resubmitted. Failures have another key, `failure_key`.
+    """
     return digest_of([b"%d" % item])[: _KEY_BYTES - 1] + b"r"
 
 
 def failure_key(item: int) -> bytes:
-    """Return the key under which the failures of the item with this index are saved."""
+    """Return the key of an item's failed attempts in the log files of a saved map.
+
+    `item` is the index in the map. The key differs from `result_key`, so that a failure neither
+    counts as a result nor hides a later success.
+    """
     return key_of("failure", item)
 
 
 def frames_key(ended: TaskEnded) -> bytes:
-    """Return the key under which the large buffers of a task's result are saved."""
+    """Return the key of a result's large buffers in the log files of a saved map.
+
+    They are stored apart from the task's outcome `ended`, so that they are only read when the
+    value is needed, and not for its status.
+    """
     return key_of("frames", ended.task_id, ended.completed_s)
 
 
@@ -119,24 +131,40 @@ def pieces_of_ends(ends: Iterable[ItemEnd]) -> Iterator[Frame]:
 
 
 def root() -> Path:
-    """Return the folder of all saved maps."""
+    """Return the folder in which this host keeps the maps of ``save_as=``.
+
+    It is in IPython's directory, and may not exist yet. Its name has the version of the format,
+    so that different formats never mix.
+    """
     return settings.ipython_dir().absolute() / f"parallelz-saved-{FORMAT}"
 
 
 def digest_of_name(name: str) -> bytes:
-    """Return the digest after which the folder of a map is named."""
+    """Return the digest of a map's ``save_as=`` name, after which its folder is named.
+
+    The name itself may have characters that a path must not have. Raise TypeError unless it is
+    a string.
+    """
     if not isinstance(name, str):
         raise TypeError(f"the name of a saved map must be a str, not {brief_repr(name)}")
     return digest_of([name.encode(errors="surrogatepass")])
 
 
 def is_usable(folder: Path) -> bool:
-    """Return whether a map's folder exists, and only this user can change it."""
+    """Return whether a saved map's folder exists, and only this user can change it.
+
+    The two folders above it are checked, too. The content is unpickled, so another user who
+    could write there could run code as this user.
+    """
     return all(is_private(p, may_be_read=True) for p in (folder, *folder.parents[:2]))
 
 
 def check_usable(folder: Path) -> None:
-    """Raise PermissionError unless a map's folder `is_usable`."""
+    """Raise PermissionError if a saved map's folder is missing, or others can write to it.
+
+    Its content is unpickled, so they could run code as this user. The message names the command
+    that protects the folder.
+    """
     if not is_usable(folder):
         raise PermissionError(
             f"{folder} is missing, or other users can write to it, so reading it could run"
@@ -145,7 +173,11 @@ def check_usable(folder: Path) -> None:
 
 
 def check_name(name: str) -> None:
-    """Raise an error unless a map can have this name."""
+    """Raise an error unless `name` is valid as the ``save_as=`` name of a map.
+
+    It must be a string (TypeError) of 1 to `NAME_LENGTH_MAX` characters that UTF-8 can encode
+    (ValueError). Whether the name is in use is not checked.
+    """
     digest_of_name(name)
     if not 0 < len(name) <= NAME_LENGTH_MAX or name.encode(errors="replace").decode() != name:
         raise ValueError(
@@ -155,22 +187,38 @@ def check_name(name: str) -> None:
 
 
 def path_of(name: str, parent: Path) -> Path:
-    """Return the path that a name has in a folder of saved maps."""
+    """Return where the map that is saved as `name` belongs in the folder `parent`.
+
+    The path ends in the digest of the name, because a name may have characters that a file name
+    must not have. The map need not exist.
+    """
     return parent / digest_of_name(name).hex()
 
 
 def exists(name: str) -> bool:
-    """Return whether a map is saved under this name on this host."""
+    """Return whether this host has a map that was submitted with ``save_as=name``.
+
+    It only looks for the map's folder, so the map may be unfinished or damaged. Commands use it
+    to report an unknown name before they list or delete maps.
+    """
     return os.path.lexists(path_of(name, root()))
 
 
 def paths() -> Iterator[Path]:
-    """Yield the path of each saved map."""
+    """Yield the folder of each map that was saved with ``save_as=`` on this host.
+
+    `ipclusterz results` lists these. Maps that are still being uploaded or deleted are left
+    out.
+    """
     return (path for path in root().glob("*") if path.is_dir() and not path.suffix)
 
 
 def check_free(name: str, parent: Path) -> None:
-    """Raise FileExistsError if a map has this name."""
+    """Raise FileExistsError if the folder `parent` has a map that is saved as `name`.
+
+    So ``save_as=`` never overwrites earlier results. The message says how to complete or delete
+    the existing map.
+    """
     if os.path.lexists(path_of(name, parent)):
         raise FileExistsError(
             f"a map is already saved as {name!r} on {socket.gethostname()}. Choose another"
@@ -244,12 +292,18 @@ def read_about(path: Path) -> About:
 
 
 def size_of_map(path: Path) -> int:
-    """Return the size of a map's records in bytes."""
+    """Return how many bytes the calls and results of the saved map at `path` take on disk.
+
+    `ipclusterz results` shows this, because such maps stay until the user deletes them.
+    """
     return sum(each.stat().st_size for each in path.glob("*/*/*.log"))
 
 
 def new_log_name() -> str:
-    """Return a name for a file of records that no other writer uses."""
+    """Return a random name for a log file with the calls or results of a saved map.
+
+    Each writer appends to a file of its own, so writers need no locks.
+    """
     return f"{secrets.token_hex(8)}.log"
 
 
@@ -281,7 +335,11 @@ def _write(path: Path, offset: int, pieces: Iterable[Frame]) -> int:
 
 
 def unknown(name: str, host: str | None = None) -> KeyError:
-    """Return the error for a name that no map has, here or on another host."""
+    """Return the KeyError to raise when no map is saved under `name`.
+
+    Its message says where the map was looked for, and how to list the names. `host` is the
+    other computer that was asked; None means this one.
+    """
     if host is not None:
         return KeyError(
             f"no map is saved as {name!r} on {host}; `ipclusterz results` there lists the names"
@@ -293,14 +351,22 @@ def unknown(name: str, host: str | None = None) -> KeyError:
 
 
 def delete_saved(name: str) -> None:
-    """Delete a map of this host; raise KeyError if there is none with this name."""
+    """Delete the map that was saved on this host with ``save_as=name``, and its results.
+
+    Saved maps never expire, so this is how their disk space and their names are freed. Raise
+    KeyError if there is none with this name.
+    """
     if not exists(name):
         raise unknown(name)
     delete(path_of(name, root()))
 
 
 def delete(path: Path) -> None:
-    """Delete the map at a path."""
+    """Delete the folder of a saved map, with all its calls and results.
+
+    It is renamed first, so that a kill cannot leave half a map under its name. The remains of
+    such interrupted deletions are removed, too.
+    """
     # Renamed first, so that a kill cannot leave a part of the map under its name.
     rename(path, path.with_name(f"{secrets.token_hex(8)}.deleted"))
     for each in path.parent.glob("*.deleted"):

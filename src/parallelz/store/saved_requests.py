@@ -42,7 +42,12 @@ class Request(msgspec.Struct, Generic[T], tag=True):
     answer_type: ClassVar[Any] = None
 
     def run(self) -> T:
-        """Carry it out on this host; raise OSError if that fails."""
+        """Carry out this request on the saved maps of this host, and return the answer.
+
+        Each subclass implements it, for example to create, read or delete a map. It raises
+        OSError if that fails. A request can safely be repeated after a restart of the
+        controller.
+        """
         raise NotImplementedError
 
     def answer_in(self, reply: bytes) -> T:
@@ -80,13 +85,21 @@ class Home(NamedTuple):
             return cls(os.fsencode(path), "")
 
     def roots(self) -> list[Path]:
-        """Return the folders to search on this host. New maps go into the first."""
+        """Return the folders in which this host looks for the client's saved maps.
+
+        The client's own folder comes first if this host sees it and the user owns it. This
+        host's folder is always included. New maps go into the first.
+        """
         path = Path(os.fsdecode(self.path))
         is_shared = self.inode and self == Home.at(path) and access_of(path).is_ours
         return [path, saved_maps.root()] if is_shared else [saved_maps.root()]
 
     def find(self, digest: bytes) -> Path | None:
-        """Return the path of the map whose name has this digest."""
+        """Return the folder of the saved map whose name has this digest, or None.
+
+        It searches the client's own folder if this host sees it, and then this host's. Their
+        listings are refreshed first, because NFS may hide what another host has just saved.
+        """
         for root in self.roots():
             refresh_folder(root.parent)
             refresh_folder(root)
@@ -180,7 +193,11 @@ class Write(_ShelfRequest[None]):
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):
-    """The key and location of one stored call or result of a saved map."""
+    """The key and location of one stored call or result of a saved map.
+
+    A `Scan` returns these, so that the client can index the map's log files and then fetch only
+    the values that it needs.
+    """
 
     key: bytes
     location: Location
@@ -189,7 +206,11 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
 
 
 class Index(msgspec.Struct):
-    """What a `Scan` has found in a saved map, and where to continue in each file."""
+    """The answer to a `Scan`: the keys and locations of a saved map's calls or results.
+
+    `offsets` says how far each log file was read, and is passed to the next `Scan`.
+    `is_complete` is False if the scan has stopped early, to limit its time or size.
+    """
 
     entries: list[Entry]
     offsets: dict[str, int]
@@ -197,7 +218,11 @@ class Index(msgspec.Struct):
 
 
 class Scan(_ShelfRequest[Index]):
-    """A request to list what the log files of a saved map contain after these offsets."""
+    """A request to list the keys and locations of a saved map's calls or results.
+
+    `offsets` says how far each log file was read before, so a client can repeat the request to
+    get only what is new. `with_ends` includes the outcomes of tasks, and `key` selects one key.
+    """
 
     answer_type = Index
     offsets: dict[str, int]
@@ -246,7 +271,11 @@ def _entry_of_end(key: bytes, location: Location, end: bytes) -> Entry:
 
 
 class Range(NamedTuple):
-    """A range of bytes in a log file of a saved map."""
+    """A range of bytes in a log file of a saved map, which a client asks for with `Read`.
+
+    So the client can fetch single calls or results, or pieces of large ones, from another host
+    without copying whole files.
+    """
 
     file: _LogName
     offset: int
@@ -297,7 +326,11 @@ class Verify(_ShelfRequest[list[bool]]):
 
 
 def _unless_unreadable() -> contextlib.suppress:
-    """Skip a file that was deleted meanwhile, or that another user could have written."""
+    """Return a context manager that ignores FileNotFoundError and PermissionError.
+
+    So a request skips a saved map's log file that was deleted meanwhile, or that another user
+    could have written, and treats its content as missing.
+    """
     return contextlib.suppress(FileNotFoundError, PermissionError)
 
 

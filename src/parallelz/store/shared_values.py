@@ -33,7 +33,11 @@ DELETE_UNUSED = (  # reads the rows of all tasks
 
 
 def key_of(value: bytes) -> bytes:
-    """Return the key under which a long value is stored in the table `shared_values`."""
+    """Return the key under which a long value is stored in the table `shared_values`.
+
+    Many tasks may have the same long options or dependencies, so their rows hold this key
+    instead. It is the value's digest, after a byte that tells it from a msgpack value.
+    """
     return _KEY_PREFIX + digest_of([value])
 
 

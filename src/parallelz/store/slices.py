@@ -59,7 +59,11 @@ Arguments = Sequence[bytes] | RangeCalls
 
 
 class _Success(NamedTuple):
-    """Marks tasks of a map that have succeeded together, or were aborted together."""
+    """Marks tasks of a map that have succeeded together, or were aborted together.
+
+    Neighbours with the same mark can share one row of the history. `record` has their results
+    and times; add `shift` to a task's index in its slice to get its index there.
+    """
 
     record: BatchEndRecord
     shift: int  # from a task's place in the slice to its place in the record
@@ -71,10 +75,14 @@ _ALONE = object()  # the fate of a task whose end gets its own row
 class Slice:
     """Consecutive tasks of a map that share a row, while a transaction changes them.
 
+    The history stores many tasks in one row to save time and space. This object collects their
+    outcomes in memory, and is then cut into rows of tasks that have the same outcome.
+
     Attributes
     ----------
     fates
-        For each task: None while it is pending, `_Success`, or `_ALONE`. Empty if the slice is
+        For each task: None while it is pending, `_Success` if it has ended together with its
+        neighbours, or `_ALONE` if its outcome needs a row of its own. Empty if the slice is
         stored and has not been read.
     """
 
@@ -94,14 +102,18 @@ class Slice:
 class SliceRow:
     """Consecutive tasks of a map that become one row: all pending, or all ended together.
 
+    One row for many tasks makes the history of a large map small and quick to write. This class
+    computes the values of its columns.
+
     Attributes
     ----------
     is_alone
-        Whether it is a pending task that leaves the slice.
+        Whether it is a single task that gets an ordinary row, for example because it has
+        failed. It is written as pending, and its outcome follows.
     arguments, results
-        Of each task. None: they are not recorded, or the tasks are pending.
+        The pickles of each task. None: they are not recorded, or the tasks are pending.
     head
-        What each result begins with.
+        The bytes with which each result begins, which are stored only once.
     """
 
     def __init__(self, whole: Slice, start: int, end: int, fate: object) -> None:
@@ -132,7 +144,11 @@ class SliceRow:
             self._end = (ended.status, *where, ended.retries, nbytes, "", "")
 
     def row(self) -> Row:
-        """Return the values of `ROW_COLUMNS`."""
+        """Return the values of `ROW_COLUMNS`, to insert these tasks into the table `task_rows`.
+
+        They are what the tasks have in common, such as client, function and status, with their
+        count and the first id. The times and results of each task are in `details`.
+        """
         shared = (self.task_id, self.client, *self.whole.shared, "balanced")
         if not self.is_alone:
             return (*shared, self.count, sum(self._sizes), None, *self._end)
@@ -196,7 +212,11 @@ class Tables(Protocol):
         """Insert rows that each hold consecutive tasks of a map."""
 
     def put_rows(self, batch: TableRows) -> None:
-        """Write the rows of single tasks, engines, functions and absent clients."""
+        """Write all history rows of `batch`: everything except the rows that tasks share.
+
+        These describe tasks that have a row each, engines that have joined or left, pickled
+        functions, and clients that were not there to receive a result.
+        """
 
 
 def write(tables: Tables, records: Sequence[Record]) -> None:
@@ -228,7 +248,11 @@ def write(tables: Tables, records: Sequence[Record]) -> None:
 
 
 def _has_ended_some(batch: TableRows, record: SubmissionRecord) -> bool:
-    """Return whether the end of a task of a map has arrived before the map."""
+    """Return whether `batch` already has the outcome of a task that `record` submits.
+
+    The end has then arrived before the map's submission. Such a map cannot be stored as one row
+    of pending tasks, so each task gets its own row.
+    """
     client, numbers = record.client, range(*_numbers_of(record))
     if len(batch.ends) * 4 < len(numbers):  # parsing an id takes longer than making one
         parsed = filter(None, map(parse_task_id, map(TaskId, batch.ends)))
@@ -237,7 +261,11 @@ def _has_ended_some(batch: TableRows, record: SubmissionRecord) -> bool:
 
 
 def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
-    """Return the number of the first task of a map, and the one after its last."""
+    """Return the number of the first task of a submitted map, and the one after its last.
+
+    The history uses this range to look for tasks of the map that it already knows. A submission
+    that is no map gives the empty range (0, 0).
+    """
     message = record.message
     if not isinstance(message, SubmitMap):
         return 0, 0  # a client repeats a task in the same kind of message
@@ -351,7 +379,11 @@ class _SliceWriter:
                 yield each
 
     def _has_row(self, client: SessionId, first: int, last: int) -> bool:
-        """Return whether a row has the id of a client's task from `first` to `last`."""
+        """Return whether a row has the id of a client's task numbered `first` to `last`.
+
+        If so, the history already knows a task of this map, and a new shared row would
+        duplicate it. Ids sort as strings, so each number of digits is searched separately.
+        """
         while first <= last:
             end = min(10 ** len(str(first)), last + 1)
             if self._tables.has_row(task_id_of(client, first), task_id_of(client, end - 1)):
@@ -368,9 +400,10 @@ class _SliceWriter:
     # -- writing ---------------------------------------------------------------------------
 
     def write(self) -> None:
-        """Write all slices that are new or have changed.
+        """Write the rows that tasks of maps share, if they are new or have changed.
 
-        A task that leaves its slice is written as pending; the caller writes its outcome.
+        Until this call, the changes are only in memory. A task that leaves its shared row, such
+        as a failed one, is written as pending; the caller writes its outcome.
         """
         slices = chain.from_iterable(self._slices.values())
         self._tables.put_parts([part for each in slices for part in _parts(each)])
@@ -439,7 +472,11 @@ def slices_matching(tables: Tables, condition: Condition) -> list[int] | None:
 
 
 def _possible_ids(condition: Condition) -> list[str] | None:
-    """Return ids among which all matching tasks are; None if the condition names none."""
+    """Return the task ids to which a query is restricted; None if any task may match.
+
+    ``{"msg_id": {"$in": [a, b]}}`` gives ``[a, b]``. The query then needs to read only the rows
+    that hold these tasks, although ids inside shared rows have no index.
+    """
     match condition:
         case Compare("msg_id", "$eq" | "$in", value):
             values = value if isinstance(value, tuple) else (value,)
@@ -478,7 +515,11 @@ def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
 
 
 def _parts(whole: Slice) -> Iterator[SliceRow]:
-    """Yield the rows for a slice: neighbours that are pending or ended together share one."""
+    """Cut consecutive tasks of a map into the rows in which the history stores them.
+
+    Neighbours that are pending or have ended together share a row, of about `SLICE_BYTES` at
+    most. A task whose outcome cannot be shared, such as a failure, gets its own.
+    """
     start = 0
     for _, same in groupby(whole.fates, id):
         fate, end = whole.fates[start], start + len([*same])

@@ -49,7 +49,11 @@ class Tables(slices.Tables):
 
     @abstractmethod
     def put_tasks(self, rows: Sequence[Row]) -> None:
-        """Insert rows with `rows.COLUMNS`, or end the pending tasks that have their ids."""
+        """Insert a row into the history for each task; each has the values of `rows.COLUMNS`.
+
+        If a task is already stored and still pending, only its outcome is filled in. A task
+        that has ended stays unchanged, so repeated records do no harm.
+        """
 
     @abstractmethod
     def pending(self, after: int) -> Iterable[Row]:
@@ -63,11 +67,19 @@ class Tables(slices.Tables):
         """Return a comparison as SQL that is never NULL, and append its parameters."""
 
     def number(self, statement: str, *values: object) -> int:
-        """Return the number that a statement finds, and 0 for NULL."""
+        """Run an SQL query for a single integer, such as a count or a sum, and return it.
+
+        `values` fill its question marks. NULL, which is the sum of no rows, gives 0.
+        """
         return int(self.execute(statement, *values).fetchone()[0] or 0)
 
     def put_rows(self, batch: TableRows) -> None:
-        """Write the rows of single tasks, engines, functions and absent clients."""
+        """Write the rows of `batch`, which were made from the controller's records.
+
+        These describe tasks that have a row each, engines that have joined or left, pickled
+        functions, and clients that were not there to receive a result. Long options and
+        dependencies are stored only once, in the table `shared_values`.
+        """
         tasks = batch.whole_rows()
         self.put_values(shared_values.take_out(tasks))
         if tasks:
@@ -83,13 +95,20 @@ class Tables(slices.Tables):
     def delete_unused_values(self, bytes_min: int = 1) -> None:
         """Delete the rows of `shared_values` that no task refers to any more.
 
-        Do nothing if the table is smaller than `bytes_min`, because the search reads all tasks.
+        That table stores long options and dependencies once for many tasks, so deleting tasks
+        does not free them. Do nothing if it is smaller than `bytes_min`, because the search
+        reads all tasks.
         """
         if self.number(shared_values.TOTAL_BYTES) >= bytes_min and self.lock_values():
             self.execute(shared_values.DELETE_UNUSED)
 
     def lock_values(self) -> bool:
-        """Lock the table `shared_values`; return False if another cluster is adding to it."""
+        """Lock the table `shared_values`; return False if another cluster is adding to it.
+
+        It holds the long options and dependencies of tasks. Unused ones may only be deleted
+        under this lock, because another cluster may be about to refer to them. By default this
+        just returns True, because SQLite has only one writer at a time.
+        """
         return True
 
     # -- finding ---------------------------------------------------------------------------
@@ -155,7 +174,11 @@ class Tables(slices.Tables):
         return f"{union} {first}", values
 
     def ordering(self, direction: str) -> str:
-        """Return the term for ASC or DESC in which NULL is smallest."""
+        """Return the ORDER BY term for `direction`, "ASC" or "DESC", in which NULL is smallest.
+
+        SQLite sorts that way by default. PostgreSQL overrides this method, so that a query
+        returns tasks in the same order from both.
+        """
         return direction
 
     def sources(self, condition: Condition, within: str) -> tuple[str, str, list[object]]:

@@ -23,7 +23,9 @@ class KeyTable:
     def add(self, key: bytes, number: int = 0) -> bool:
         """Store the non-negative `number` under `key`; return whether the key is new.
 
-        Earlier numbers of that key are kept.
+        Earlier numbers of that key are kept. `key` is a digest of 16 bytes. The result cache,
+        for example, stores where each result is, and counts the new keys. Without `number`, the
+        table serves as a set.
         """
         bucket = self._buckets[hash(key) & _BUCKET_MASK]
         is_new = bucket.find(key) < 0 or not self.find(key)
@@ -31,7 +33,11 @@ class KeyTable:
         return is_new
 
     def find(self, key: bytes) -> list[int]:
-        """Return the numbers of a key, the latest first."""
+        """Return all numbers that `add` has stored under the digest `key`, the latest first.
+
+        The list is empty for an unknown key. In the result cache, for example, the numbers say
+        where the stored results of a call are.
+        """
         bucket = self._buckets.get(hash(key) & _BUCKET_MASK, b"")
         numbers, at = [], bucket.rfind(key)
         while at >= 0:

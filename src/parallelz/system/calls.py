@@ -44,7 +44,11 @@ def open_pidfd(pid: int) -> int:
 
 
 def open_memfd(name: str) -> int | None:
-    """Return the descriptor of a new file in memory; None if the system has no such files."""
+    """Return the descriptor of a new file in memory; None if the system has no such files.
+
+    Processes can share memory through it. It has no path, so a killed process leaves nothing
+    behind; `name` is only a label. This also works in a Python without `os.memfd_create`.
+    """
     if sys.platform == "linux":
         if hasattr(os, "memfd_create"):
             return os.memfd_create(name)
@@ -64,7 +68,11 @@ def fill_standard_streams() -> None:
 
 
 def never_block(pipe: int) -> None:
-    """Make a write to a full pipe fail instead of waiting."""
+    """Make a write to a full pipe fail instead of waiting.
+
+    So a reader that is stuck, such as an SSH connection, cannot make the writer hang. `pipe` is
+    the descriptor. On Windows before Python 3.12, this raises OSError.
+    """
     if sys.platform == "win32" and sys.version_info < (3, 12):
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
     else:

@@ -27,7 +27,11 @@ _CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
 
 
 def open_for_writing(path: Path) -> sqlite3.Connection:
-    """Connect to a history. On a network file system, this locks out all other connections."""
+    """Connect to the existing SQLite file of a history, in order to record tasks in it.
+
+    On a network file system, this locks out all other connections, because SQLite's write-ahead
+    log relies on shared memory, which does not work between hosts.
+    """
     db = _connect(path, "mode=rw")
     if mount_of(path).is_network:
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -35,10 +39,12 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
 
 
 def complaint_about_locks(path: Path) -> str:
-    """Return a message if a file cannot be locked at all; SQLite says that it "is locked".
+    """Return an error message if the file system of `path` has no locks, and otherwise "".
+
+    SQLite needs locks, but only says that the database "is locked", which misleads the user.
+    Writing without locks is no way out: after a restart, two recorders can overlap.
 
     No connection may be open, because closing the file ends all its locks in this process.
-    Writing without locks is no way out: after a restart, two recorders can overlap.
     """
     try:
         with open(path, "r+b", buffering=0, opener=open_fd) as file:
@@ -54,7 +60,11 @@ def complaint_about_locks(path: Path) -> str:
 
 
 def open_for_reading(path: Path) -> sqlite3.Connection:
-    """Connect to a history; on a network file system, its recorder must have ended."""
+    """Connect to an SQLite history for queries, in a way that is safe on its file system.
+
+    The file may be write-protected. On a network file system, the process that records it must
+    have ended, because SQLite's write-ahead log does not work between hosts.
+    """
     real = path.resolve()
     if not (os.access(real, os.W_OK) and os.access(real.parent, os.W_OK)):
         return _open_protected(real)
@@ -144,13 +154,21 @@ class Checkpointer:
             self.is_due = True
 
     def wait(self) -> None:
-        """Wait until no checkpoint is running."""
+        """Wait until the thread has finished moving the write-ahead log into the database.
+
+        Call this before closing or shrinking the database, because that thread has connections
+        of its own. It returns at once if no checkpoint is running.
+        """
         if self._thread is not None:
             self._thread.join()
 
 
 def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> int:
-    """Move the write-ahead log into the file; return how many pages readers have held back."""
+    """Move the write-ahead log into the file; return how many pages readers have held back.
+
+    If there are any, another checkpoint is needed. `db` does the work, while `reader` holds a
+    read transaction that avoids a bug of SQLite. Both are closed afterwards. An error gives 0.
+    """
     # After an error the log keeps its content, and the writer reports what is wrong.
     with contextlib.closing(db), contextlib.closing(reader), contextlib.suppress(sqlite3.Error):
         # SQLite before 3.51.3 can corrupt the file if the writer restarts the log just as a

@@ -37,7 +37,12 @@ from parallelz.system.files.syncing import sync_folder
 
 
 class Extent(msgspec.Struct, frozen=True, array_like=True):
-    """Where the buffers of one journal entry are in a file beside the database."""
+    """Where the buffers of one journal entry are in a file beside the database.
+
+    Large arguments and results are appended to such files, because that is faster than SQLite,
+    and the entry stores only this reference. `file` is the file's number, and the buffers
+    follow each other from the offset `start` on, with these `sizes`.
+    """
 
     file: int
     start: int
@@ -50,7 +55,11 @@ class Extent(msgspec.Struct, frozen=True, array_like=True):
 
 
 def files_of(database: Path) -> dict[int, Path]:
-    """Return the files with the items of a database, by their numbers."""
+    """Return the files beside a database that hold its large arguments and results.
+
+    They are named ``<database>-items-<number>``, and the keys are these numbers. Code that
+    moves or copies the database must take them along.
+    """
     database = database.resolve()  # like SQLite's own files, they are not beside a link
     return {number: _path_of(database, number) for number in _numbers_of(database)}
 
@@ -138,7 +147,11 @@ class ItemFiles:
         return _numbers_of(self._database)
 
     def size(self, number: int) -> int:
-        """Return the size in bytes of the item file `number`, including its unused parts."""
+        """Return the size in bytes of the item file `number`, including its unused parts.
+
+        Such a file lies beside the database, and holds large arguments and results. Its size,
+        compared with the bytes that tasks still use, shows whether compacting it is worthwhile.
+        """
         return self._path(number).stat().st_size
 
     def frames_in(self, extent: Extent) -> list[Buffer]:
@@ -177,7 +190,11 @@ class ItemFiles:
         )
 
     def _is_written(self, fd: int, item: FiledItem) -> bool:
-        """Return whether a part of a file has reached the disk, as far as that can be seen."""
+        """Return whether the bytes of `item` are really in the open file `fd`.
+
+        After a power failure, the file may be too short or have holes, which read as zeros. The
+        item must then count as missing. Not every file system shows its holes.
+        """
         status, end = os.fstat(fd), item.start + item.size
         if status.st_size < end:
             return False
@@ -186,16 +203,29 @@ class ItemFiles:
         return not is_suspect or not files.has_hole(fd, item.start, end)
 
     def view(self, ref: SharedRef) -> memoryview:
-        """Read the bytes that `ref` names from their file, and return a read-only view."""
+        """Read the bytes that `ref` names from their file, and return a read-only view.
+
+        With this method, large items in files beside the database can be used like buffers in
+        shared memory, and are read only on demand. `ref` has the file's number, the offset and
+        the size.
+        """
         return memoryview(self.read(FiledItem(ref.segment, ref.offset, ref.nbytes)))
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Read the bytes that each of `refs` names, and return writable copies."""
+        """Read large items from the files beside the database, and return writable copies.
+
+        Each of `refs` has a file's number, an offset and a size. As with buffers in shared
+        memory, the caller may change what it gets without affecting other readers.
+        """
         return [memoryview(bytearray(self.view(ref))) for ref in refs]
 
 
 def _write(fd: int, start: int, frames: Sequence[Buffer], *, syncs: bool) -> None:
-    """Write frames and close the file; those in shared memory without the cost of mapping."""
+    """Write the buffers `frames` to the file `fd` from the offset `start` on, and close it.
+
+    They are large arguments or results for the history. Those in shared memory are copied from
+    file to file, which avoids the cost of mapping them. With `syncs`, wait for the disk.
+    """
     with open(fd, "wb") as file, copying_to(fd) as copy:
         file.seek(start)
         for frame in frames:

@@ -26,7 +26,11 @@ def journal_bytes(tables: Tables) -> int:
 
 
 def used_bytes(tables: Tables) -> int:
-    """Return the bytes in item files that the rows of tasks still refer to."""
+    """Return the bytes in item files that the rows of tasks still refer to.
+
+    These files lie beside the database, and hold large arguments and results. SQLite's own size
+    does not include them, but they count towards the history's size limit.
+    """
     return tables.number("SELECT sum(used_bytes) FROM item_files")
 
 
@@ -86,7 +90,11 @@ def _used(tables: Tables) -> dict[int, int]:
 
 
 def _awaited(tables: Tables) -> set[int]:
-    """Return the numbers of the item files that entries of the journal refer to."""
+    """Return the numbers of the item files that entries of the journal refer to.
+
+    These files hold large arguments or results whose records have not become rows yet. They
+    must not be removed, although no row of a task points to them.
+    """
     return {extent.file for extent in _extents(tables)}
 
 

@@ -24,7 +24,11 @@ _LOOSE = f"""SELECT rowid, digest IS NULL FROM task_rows
 
 
 class SqlitePruning(Pruning):
-    """Counts the tasks only when there may be too many, and updates that count afterwards."""
+    """Measures an SQLite history, so that old tasks can be deleted when it exceeds its limits.
+
+    Counting tasks reads all rows. So this class counts them only when there may be too many,
+    and updates that count afterwards.
+    """
 
     ROW_BYTES = 300
     SLICED_BYTES = 60
@@ -35,7 +39,11 @@ class SqlitePruning(Pruning):
     _counted: tuple[int, int, int] | None = None  # tasks, next rowid, data_version
 
     def count(self, tables: Tables, count_max: int) -> int:
-        """Return the number of stored tasks, or an upper bound that is at most `count_max`."""
+        """Return the number of stored tasks, to see whether it exceeds the limit `count_max`.
+
+        Counting reads all rows. So if a cheap upper bound is at most `count_max`, that bound is
+        returned instead.
+        """
         version = tables.number("PRAGMA data_version")  # changes when another process writes
         rowids = _rowids(tables)
         if self._counted is not None and self._counted[2] == version:
@@ -48,7 +56,11 @@ class SqlitePruning(Pruning):
         return count
 
     def size(self, tables: Tables) -> int:
-        """Return how much of all files is in use, without the records in the journal."""
+        """Return how many bytes the history uses, to compare them with its size limit.
+
+        That includes the large items in files beside the database. Free pages do not count, nor
+        do the records that still wait in the journal.
+        """
         pages = tables.number("PRAGMA page_count") - tables.number("PRAGMA freelist_count")
         journal_bytes = tables.number("SELECT sum(length(data)) FROM journal")
         items_bytes = item_usage.used_bytes(tables) + item_usage.journal_bytes(tables)
@@ -73,7 +85,11 @@ class SqlitePruning(Pruning):
 
 
 def _rowids(tables: Tables) -> range:
-    """Return the range of rowids from the first stored task to the last."""
+    """Return the range of rowids from the first stored task to the last.
+
+    Each task takes one rowid, even in a shared row. So the length is an upper bound for the
+    number of tasks, which is found without reading all rows.
+    """
     first = tables.number("SELECT min(rowid) FROM task_rows") or 1
     return range(first, tables.number(f"SELECT {tables.NEXT_ROWID}"))
 

@@ -207,7 +207,9 @@ class EndedTasks:
     def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
         """Return the rowids of the first `rows`, until these hold more than `count_max` tasks.
 
-        Each row is given as its rowid and its number of tasks.
+        Each row is given as its rowid and its number of tasks, the latest first. So `read`
+        loads only the latest tasks of a large history, and the surplus shows it that it has
+        skipped some.
         """
         rowids: list[int] = []
         left_count = self._count_max
@@ -219,7 +221,11 @@ class EndedTasks:
 
 
 def _ranges(rows: Iterable[tuple[int, int]]) -> list[list[int]]:
-    """Combine rows, given by rowid and number of tasks, into ranges with a start and an end."""
+    """Combine rows, given by rowid and number of tasks, into ranges with a start and an end.
+
+    ``(1, 3), (4, 1), (9, 1)`` gives ``[[1, 5], [9, 10]]``. `EndedTasks` remembers pending tasks
+    in this form, and needs one query per range to see which have ended since.
+    """
     ranges: list[list[int]] = []
     for rowid, count in rows:
         if ranges and ranges[-1][1] == rowid:

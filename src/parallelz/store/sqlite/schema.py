@@ -243,12 +243,15 @@ _MIGRATIONS = (
 
 
 def version_of(db: sqlite3.Connection, path: object) -> int:
-    """Return the version of the tables.
+    """Return the version of the history's table layout; 0 means that it has no tables yet.
+
+    It shows whether the file must be migrated before use. `path` only names the file in the
+    error.
 
     Raises
     ------
     StoreError
-        If a newer parallelz has written them.
+        If a newer parallelz has written the tables.
     """
     (version,) = db.execute("PRAGMA user_version").fetchone()
     if version > VERSION:

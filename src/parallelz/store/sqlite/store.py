@@ -82,7 +82,10 @@ _JOURNAL = "SELECT number, run, count, data, version, extent FROM journal ORDER 
 
 
 class SqliteStore(Store):
-    """Tasks in an SQLite file.
+    """The default database of the history: it records a cluster's tasks in an SQLite file.
+
+    Clients query it for earlier tasks and results, and a restarted controller reads its
+    unfinished tasks from it.
 
     Parameters
     ----------
@@ -150,7 +153,11 @@ class SqliteStore(Store):
         return db
 
     def _check_owner(self) -> None:
-        """Create a missing file, and refuse one that other users own or can change."""
+        """Create the database file if it is missing; refuse one that others own or can change.
+
+        Its content is unpickled, so they could run code as this user. The write-ahead log is
+        checked, too, and made writable again if a reader has left it write-protected.
+        """
         # Programs such as sqlite3 leave these write-protected if they read a protected history.
         for side in (self._log_path, Path(f"{self._path}-shm")):
             with contextlib.suppress(OSError):
@@ -176,7 +183,11 @@ class SqliteStore(Store):
         db.execute(f"PRAGMA journal_size_limit = {usual_bytes}")
 
     def _check_place(self) -> None:
-        """Abandon the open file if it was deleted or replaced."""
+        """Close the database and raise DamageError if its file was deleted or replaced.
+
+        Otherwise SQLite would keep writing to a file that nobody can find. The next call opens
+        the path again, so recording continues.
+        """
         if _place_of(self._path) == self._place:
             return
         self._disconnect()
@@ -210,7 +221,11 @@ class SqliteStore(Store):
             raise StoreError(text) from error
 
     def _damaged(self, text: str) -> StoreError:
-        """Move the damaged file aside; return the error to raise."""
+        """Move a corrupt database aside with its other files; return the error to raise.
+
+        Recording can then continue in a new file. `text` describes the damage. The error is a
+        DamageError that names the moved file, or a plain StoreError if moving has failed.
+        """
         aside = _unused(self._path, "damaged")
         if not files.MOVES_OPEN_FILES:
             self._disconnect()
@@ -246,16 +261,22 @@ class SqliteStore(Store):
                 self._check_place()
 
     def close(self) -> None:
-        """Close the file, which another process may use afterwards."""
+        """Close the connection to the history's file, after any running checkpoint.
+
+        Another process may use the file afterwards; on a network file system, it was locked out
+        until then.
+        """
         with self._failures():
             self._disconnect()
 
     # -- runs ------------------------------------------------------------------------------
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """Begin or continue a life of the cluster; return how many earlier tasks were lost.
+        """Begin to record a life of the cluster (`run`), or continue it after a restart.
 
-        All lives in one file count as those of the same cluster.
+        If the life is new, the tasks that earlier lives have left pending are marked as lost;
+        return how many. All lives in one file count as those of the same cluster. Unused files
+        of large items, which a killed recorder has left, are removed first.
         """
         with self._tables() as tables:
             if files_of(self._path) and not tables.number("SELECT count(*) FROM runs"):
@@ -291,7 +312,9 @@ class SqliteStore(Store):
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
         """Return the oldest entries of the journal, or None if it is empty.
 
-        They have at most `count_max` records and `bytes_max` bytes, but are at least one entry.
+        The journal is the table in which new records wait until the recorder has time to turn
+        them into rows with `fold`. The entries have at most `count_max` records and `bytes_max`
+        bytes, but at least one entry is returned.
         """
         records: list[msgspec.Raw] = []
         frames: list[Buffer] = []
@@ -319,7 +342,8 @@ class SqliteStore(Store):
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
         """Turn journal entries into rows and delete the entries, in one transaction.
 
-        `records` are the decoded records of the entries in `journaled`.
+        The journal is a table to which records are appended quickly, but queries only see the
+        rows of tasks. `records` are the decoded records of the entries in `journaled`.
         """
         with self._tables(writes=True) as tables:
             tables.run = journaled.run
@@ -330,13 +354,21 @@ class SqliteStore(Store):
                 self._remove_unused_files()
 
     def hurry(self) -> None:
-        """Let the write-ahead log grow, because moving it into the file waits for the disk."""
+        """Let the write-ahead log grow, because moving it into the file waits for the disk.
+
+        The recorder calls this while much data arrives, so that writing stays fast. `rest` does
+        the postponed work in the next pause.
+        """
         self._checkpointer.is_due = True
         with self._failures():
             self._limit_log(self._connected(), is_hurried=True)
 
     def rest(self) -> bool:
-        """Begin to move the write-ahead log into the file; shorten the log when it is moved."""
+        """Use a pause to do one step of the work on the write-ahead log that `hurry` put off.
+
+        The first step begins to move the log into the database file, in a thread. When that has
+        finished, a later call shortens the log and returns True. False means: call again.
+        """
         if self._checkpointer.is_running:
             return False
         with self._failures():
@@ -435,7 +467,11 @@ class SqliteStore(Store):
 
 @contextlib.contextmanager
 def _postponed() -> Iterator[None]:
-    """Ignore a failure to free room, because the next `cull` tries again."""
+    """Log a StoreError from a block that frees disk space, instead of raising it.
+
+    Recording need not fail for that, because the next `cull` tries again. A DamageError, which
+    means that the database is corrupt or gone, is still raised.
+    """
     try:
         yield
     except DamageError:
@@ -485,7 +521,11 @@ def _give_back(db: sqlite3.Connection) -> None:
 
 
 def _place_of(path: Path) -> tuple[int, int]:
-    """Return device and inode, which distinguish files with equal names."""
+    """Return the device and inode of a file, or (0, 0) if it does not exist.
+
+    If they change, the open database was deleted or replaced, and further records would go to a
+    file that nobody can find.
+    """
     try:
         status = path.stat()
     except FileNotFoundError:
@@ -494,7 +534,11 @@ def _place_of(path: Path) -> tuple[int, int]:
 
 
 def _unused(path: Path, kind: str) -> Path:
-    """Return an unused name for a database that is moved aside."""
+    """Return an unused path beside `path`, for a database that is moved aside.
+
+    `kind` says why it is moved, and the time follows, as in
+    ``tasks.db.damaged-20260102T030405Z``. So no file that was moved earlier is overwritten.
+    """
     name = first = f"{path.name}.{kind}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     count = 1
     while path.with_name(name).exists():

@@ -182,7 +182,11 @@ class SqliteTables(Tables):
         return bool(self._db.execute(_ANY_ROW, (first, last, len(first))).fetchone())
 
     def reserve(self, count: int) -> int:
-        """Reserve consecutive rowids for `count` tasks, and return the first."""
+        """Reserve consecutive rowids for `count` tasks that share a row; return the first.
+
+        The row takes only the first. The others stay free, so that it can later be split and
+        each task keeps its place in the order of arrival.
+        """
         if not self._next_rowid:
             self._next_rowid = self.number(f"SELECT {self.NEXT_ROWID}")
         self._next_rowid += count
@@ -327,7 +331,10 @@ class SqliteTables(Tables):
 
 
 def add_functions(db: sqlite3.Connection) -> None:
-    """Add the functions that queries use, which SQLite lacks."""
+    """Give a connection the function ``regexp``, which SQLite lacks.
+
+    Queries of the history with ``$regex`` need it. It uses Python's `re.search`.
+    """
     db.create_function("regexp", 2, _regexp, deterministic=True)
 
 

@@ -40,13 +40,21 @@ changed_ns = _system.changed_ns
 
 
 def read_bytes(path: str | os.PathLike[str]) -> bytes:
-    """Return the content of a file that another process may replace or remove meanwhile."""
+    """Return the content of a file that another process may replace or remove meanwhile.
+
+    On Windows, a file that was opened the usual way cannot be removed, so `Path.read_bytes`
+    could make that other process fail.
+    """
     with open(path, "rb", buffering=0, opener=open_fd) as file:
         return file.read()
 
 
 def link_or_copy(file: Path, name: Path) -> None:
-    """Let a file be read under another name. Symbolic links need a privilege on Windows."""
+    """Make `file` readable at the path `name`, through a symbolic link or else a copy.
+
+    A link avoids copying a large file. Windows gets a copy, because links need a privilege
+    there.
+    """
     if sys.platform == "win32":
         import shutil
 
@@ -58,7 +66,8 @@ def link_or_copy(file: Path, name: Path) -> None:
 def has_hole(fd: int, start: int, end: int) -> bool:
     """Return whether a file has a hole, a range without stored data, from `start` to `end`.
 
-    Return False if the system cannot tell.
+    A power failure can leave holes, which read as zeros and must not be taken for the data that
+    was written. Return False if the system cannot tell.
     """
     if sys.platform != "win32":
         try:
@@ -70,7 +79,11 @@ def has_hole(fd: int, start: int, end: int) -> bool:
 
 
 def reserve(fd: int, offset: int, nbytes: int) -> None:
-    """Take the space for a part of a file now, if the system can. Raises OSError."""
+    """Allocate the space for `nbytes` of a file from `offset` on, before they are written.
+
+    So other writers cannot take that space, and a full file system raises OSError at once
+    instead of halfway through the data. Do nothing on a system that cannot allocate ahead.
+    """
     if sys.platform == "linux":
         try:
             os.posix_fallocate(fd, offset, nbytes)

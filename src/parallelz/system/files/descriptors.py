@@ -19,7 +19,11 @@ _WINDOWS_FILES_MAX = 8192  # of its C library; sockets do not count
 
 
 def open_files_max() -> float:
-    """Return how many files this process may have open now."""
+    """Return how many files this process may have open at once (``ulimit -n``).
+
+    Each engine, worker or connection needs descriptors, so this limits how many of them a
+    process can serve. The result is infinite if there is no limit.
+    """
     if sys.platform == "win32":
         count: float = _WINDOWS_FILES_MAX
     else:
@@ -29,7 +33,11 @@ def open_files_max() -> float:
 
 
 def allow_open_files(count: float = math.inf) -> None:
-    """Raise the limit of open files to `count`, or as far as the hard limit allows."""
+    """Raise the limit of open files to `count`, or as far as the hard limit allows.
+
+    Each connection or engine takes descriptors, so the usual limit is too low for a large
+    cluster. The limit is never lowered, and a refusal is ignored.
+    """
     if sys.platform != "win32" and open_files_max() < count:
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         for soft in (min(count, hard), min(count, hard, _MACOS_OPEN_MAX)):
@@ -73,7 +81,11 @@ class SpareDescriptor:
         self.release()
 
     def reserve(self) -> None:
-        """Open the spare descriptor, if it is closed and the process can open another file."""
+        """Open the spare descriptor, if it is closed and the process can open another file.
+
+        It only occupies a slot. When the process reaches its limit of open files, `release`
+        frees that slot for a file that must be opened.
+        """
         if self._fd < 0:
             with contextlib.suppress(OSError):
                 self._fd = os.open(os.devnull, os.O_RDONLY)

@@ -39,22 +39,39 @@ if sys.platform == "win32":
         return False
 
     def unlock(fd: int) -> None:
-        """Undo `lock` or `try_lock`."""
+        """Release the lock that `lock` or `try_lock` has taken, so that others can take it.
+
+        The file stays open. Nothing happens if it is not locked.
+        """
         position = ctypes.byref(Overlapped(offset=_OFFSET))
         is_done = _UnlockFile(msvcrt.get_osfhandle(fd), 0, 1, 0, position)
         if not is_done and ctypes.get_last_error() != _ERROR_NOT_LOCKED:
             raise last_error()
 
     def open_directory(path: Path) -> int:
-        """Return a descriptor of a directory, for locking it."""
+        """Return a descriptor with which `lock` or `try_lock` can lock a directory.
+
+        Processes lock a directory while they use it, so that others do not remove it as
+        abandoned. Windows cannot lock directories, so this opens or creates the file
+        ``<path>.lock`` instead.
+        """
         return open_fd(f"{path}.lock", os.O_RDONLY | os.O_CREAT)
 
     def is_current(fd: int, path: Path) -> bool:
-        """Return whether a descriptor from `open_directory` still stands for this path."""
+        """Return whether the directory that `open_directory` has opened as `fd` still exists.
+
+        While the caller waited for its lock, another process may have removed the directory,
+        and the caller must then start again. On Windows, `fd` is a separate lock file, so only
+        `path` is checked.
+        """
         return path.is_dir()
 
     def forget_directory(path: Path) -> None:
-        """Delete the lock file that stands in for a directory. Nobody may lock it meanwhile."""
+        """Delete the file that stands in for a directory, because Windows cannot lock one.
+
+        Call this after removing the directory, or ``<path>.lock`` stays behind. Nobody may lock
+        it meanwhile.
+        """
         remove(f"{path}.lock")
 
 else:
@@ -69,15 +86,26 @@ else:
         return True
 
     def unlock(fd: int) -> None:
-        """Undo `lock` or `try_lock`."""
+        """Release the lock that `lock` or `try_lock` has taken, so that others can take it.
+
+        The file stays open. Nothing happens if it is not locked.
+        """
         fcntl.flock(fd, fcntl.LOCK_UN)
 
     def open_directory(path: Path) -> int:
-        """Return a descriptor of a directory, for locking it."""
+        """Open a directory, and return a descriptor to pass to `lock` or `try_lock`.
+
+        Processes lock a directory while they use it, so that others do not remove it as
+        abandoned. The caller must close the descriptor.
+        """
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY)
 
     def is_current(fd: int, path: Path) -> bool:
-        """Return whether a descriptor from `open_directory` still stands for this path."""
+        """Return whether a descriptor from `open_directory` is still the directory at `path`.
+
+        While the caller waited for its lock, another process may have removed or replaced the
+        directory. The lock then protects nothing, and the caller must open it again.
+        """
         with contextlib.suppress(FileNotFoundError):
             return os.path.samestat(os.fstat(fd), os.stat(path))
         return False
@@ -87,12 +115,21 @@ else:
 
 
 def try_lock(fd: int, *, shared: bool = False) -> bool:
-    """Lock a file among the processes of this host; return False if another lock conflicts."""
+    """Lock a file among the processes of this host; return False if another lock conflicts.
+
+    It never waits. Several `shared` locks can coexist, but an exclusive one excludes all
+    others. A lock ends with its process, so success can also show that nobody uses a file any
+    more.
+    """
     return _lock(fd, shared=shared, wait=False)
 
 
 def lock(fd: int, *, shared: bool = False) -> None:
-    """Lock a file among the processes of this host, as soon as no other lock conflicts."""
+    """Wait until no other lock conflicts, then lock the file among this host's processes.
+
+    Several `shared` locks can coexist, but an exclusive one excludes all others. For example,
+    each user of a directory holds a shared lock, so that no other process removes it.
+    """
     _lock(fd, shared=shared, wait=True)
 
 
@@ -107,7 +144,11 @@ def locked(fd: int) -> Iterator[None]:
 
 
 def is_locked(fd: int) -> bool:
-    """Return whether another descriptor has locked this file; the test locks it briefly."""
+    """Return whether another descriptor has locked this file; the test locks it briefly.
+
+    A lock ends with its process, so this can show whether the process that took it is still
+    running.
+    """
     if not try_lock(fd):
         return True
     unlock(fd)
@@ -135,11 +176,19 @@ if sys.platform == "linux":
         return True
 
     def network_unlock(fd: int) -> None:
-        """Undo `try_network_lock`."""
+        """Release the lock that `try_network_lock` has taken, and leave the file open.
+
+        Other processes can then take it, also on other hosts. `unlock` does not release this
+        kind of lock.
+        """
         fcntl.fcntl(fd, _F_OFD_SETLK, _RANGE.pack(fcntl.F_UNLCK, 0, 0, 0, 0))
 
     def is_network_locked(fd: int) -> bool:
-        """Return whether another descriptor has locked this file with `try_network_lock`."""
+        """Return whether another descriptor has locked this file with `try_network_lock`.
+
+        The test takes no lock itself. A lock ends with its process, so this can show whether a
+        cluster still runs, even on another host that shares the file system.
+        """
         found = fcntl.fcntl(fd, _F_OFD_GETLK, _RANGE.pack(fcntl.F_WRLCK, 0, 0, 0, 0))
         return bool(_RANGE.unpack(found)[0] != fcntl.F_UNLCK)
 
