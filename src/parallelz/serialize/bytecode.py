@@ -77,7 +77,11 @@ _READING = frozenset(_ALSO_READING.split()).union(
 
 @functools.lru_cache(maxsize=256)
 def changing_methods(kind: type) -> frozenset[str]:
-    """Return the methods of a class that may change its objects: all but the known readers."""
+    """Return the methods of a class that may change its objects: all but the known readers.
+
+    For `list`, the names include ``append``, but not ``count``. Code that uses one of these
+    names is assumed to change a value of that class.
+    """
     members = (item for base in kind.__mro__ for item in list(vars(base).items()))
     return frozenset(name for name, value in members if callable(value)) - _READING
 
@@ -116,12 +120,20 @@ class Facts(NamedTuple):
 
 
 def instructions(code: CodeType) -> list[dis.Instruction]:
-    """Return the instructions of code, without those of inner code."""
+    """Return the instructions of code, without those of inner code.
+
+    ``EXTENDED_ARG`` prefixes are left out, so that a scan for pairs of neighboring
+    instructions, such as a load and its store, also works in long functions.
+    """
     return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
 
 
 def operations(code: CodeType) -> Iterator[tuple[str, int | None]]:
-    """Yield the name and argument of each instruction, much faster than `dis` does."""
+    """Yield the name and argument of each instruction, much faster than `dis` does.
+
+    Inline caches are skipped, and extended arguments are joined. The speed matters because
+    cache keys hash the bytecode of the user's whole modules.
+    """
     data, high = code.co_code, 0
     for opcode, low in zip(data[::2], data[1::2], strict=True):
         if opcode == dis.EXTENDED_ARG:
@@ -132,13 +144,22 @@ def operations(code: CodeType) -> Iterator[tuple[str, int | None]]:
 
 
 def is_annotation(code: CodeType) -> bool:
-    """Return whether this code computes annotations, which Python 3.14 does on demand."""
+    """Return whether this code computes annotations, which Python 3.14 does on demand.
+
+    Such code usually never runs. So a name that only it reads, such as one imported for type
+    checkers, need not exist for the function to work.
+    """
     return code.co_name == "__annotate__"
 
 
 @functools.lru_cache(maxsize=4096)
 def facts_of(code: CodeType) -> Facts:
-    """Return the names that compiled code reads, assigns and imports, and the like."""
+    """Return the names that compiled code reads, assigns and imports, and the like.
+
+    The code is scanned, not run, and the answer is cached. It tells which globals and modules
+    must be shipped with a function or hashed for its cache key, and which variables the
+    function may change.
+    """
     steps = instructions(code)
     keywords = _keywords(code, steps)
     inner = [facts_of(each) for each in code.co_consts if isinstance(each, CodeType)]
@@ -198,7 +219,11 @@ def facts_of(code: CodeType) -> Facts:
 
 
 def _keywords(code: CodeType, steps: Sequence[dis.Instruction]) -> dict[int, tuple[str, ...]]:
-    """Return the keywords of each call, by the offset of the instruction that loads them."""
+    """Return the keywords of each call, by the offset of the instruction that loads them.
+
+    For ``f(a, out=x)``, the entry is ``("out",)``. Keywords such as ``out`` and ``inplace``
+    reveal that a call changes an object. `steps` are the instructions of `code`.
+    """
     return {
         step.offset: code.co_consts[step.arg or 0]
         for step, after in pairwise(steps)
@@ -236,7 +261,12 @@ def _assignments(steps: Sequence[dis.Instruction]) -> Iterator[tuple[str, str]]:
 
 
 def _has_writes(code: CodeType, steps: Sequence[dis.Instruction]) -> bool:
-    """Return whether an instruction may change an object that existed before the call."""
+    """Return whether an instruction may change an object that existed before the call.
+
+    Examples are ``x[a] = 1``, ``x.a = 1``, and ``x += y`` on an argument. `steps` are the
+    instructions of `code`. Calls do not count, but unknown instructions do. This helps decide
+    whether a task may have changed the data that it was sent.
+    """
     updated = set[str]()  # as by ``+=``, which changes a list in place
     # The variables that may hold an older object, unlike one that only gets ``total = 0``.
     older = {*code.co_varnames[: code.co_argcount + code.co_kwonlyargcount], *code.co_freevars}
@@ -257,7 +287,11 @@ def _has_writes(code: CodeType, steps: Sequence[dis.Instruction]) -> bool:
 
 
 def _is_part(step: dis.Instruction) -> bool:
-    """Return whether an instruction replaces an object by one of its attributes or items."""
+    """Return whether an instruction replaces an object by one of its attributes or items.
+
+    It replaces the top of the stack, as in ``x.a`` and ``x[i]``. The scan for mutations must
+    follow such a step, because changing the result changes ``x``, too.
+    """
     is_item = (step.opname, step.argrepr) in (("BINARY_SUBSCR", ""), ("BINARY_OP", "[]"))
     return is_item or step.opname in _ATTRIBUTE_LOADS
 

@@ -36,7 +36,11 @@ F = TypeVar("F", bound=Task)
 
 
 class _Sent(NamedTuple):
-    """The definitions of a task and its condition, and the one made from both."""
+    """The latest pickle of a function with ``@depend``, kept so that it can be reused.
+
+    `task` and `condition` are the pickles of the function and its condition, and `definition`
+    combines them. It is made again only if either has changed.
+    """
 
     task: Definition
     condition: Definition
@@ -91,7 +95,11 @@ class dependent(Generic[P, R]):
         return (_dependent, (self.func, self.condition, self.args, self.kwargs))
 
     def definition(self, definition_of: Callable[[Task], Definition]) -> Definition:
-        """Return the definition to send, made from those of the function and its condition."""
+        """Return the pickle that engines get for this function and its condition.
+
+        `definition_of` pickles each of the two separately, so that an engine can check the
+        condition before it unpickles the function. The result is reused while neither changes.
+        """
         if self.condition is provide:
             user_modules.want(self.args[0])  # type: ignore[arg-type]
         task, condition = definition_of(self.func), definition_of(self.condition)
@@ -248,7 +256,11 @@ class GuardedFunction:
         return (GuardedFunction, self._made_of)
 
     def __call__(self, *args: object, **kwargs: object) -> object:
-        """Check the condition, then call the function."""
+        """On an engine, check the condition of ``@depend``, then call the user's function.
+
+        If the condition returns False, this raises `UnmetDependency` before the function is
+        even unpickled, and the task moves to another engine.
+        """
         if self._arguments is None:
             loaded = payload.load(*self._made_of[2])
             self._arguments = cast("tuple[tuple[object, ...], dict[str, object]]", loaded)

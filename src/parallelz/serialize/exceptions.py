@@ -148,7 +148,12 @@ def rebuild(
 
 
 class FailedItem(NamedTuple):
-    """Replaces the result of a failed item in a chunk that returns exceptions."""
+    """An exception in a form that can be pickled, in place of the result of one item.
+
+    With ``return_exceptions=True``, a worker puts it among the results of a chunk and continues
+    with the next item. The client turns it into an exception with `rebuild`. `error` is its
+    text, and `payload` its pickled state, if it has one.
+    """
 
     error: ErrorInfo
     payload: Payload | None
@@ -227,7 +232,12 @@ def _pickle(error: BaseException, earlier_values: list[object] | None) -> Payloa
 
 
 def _chained_state(error: BaseException, seen: set[int]) -> ExceptionState:
-    """Return the state of an exception, including its cause or context."""
+    """Return the class, arguments and attributes of an exception and of its causes.
+
+    An engine pickles these, so that the client can rebuild the chain of ``raise ... from``, or
+    of contexts. `seen` has the ids of the exceptions so far, to stop at a cycle or an overlong
+    chain.
+    """
     state = _with_named_errno(errors.exception_state(error))
     cause, context = error.__cause__, error.__context__
     if cause is not None:
@@ -278,7 +288,12 @@ def _can_be_sent(value: object) -> bool:
 
 
 def _state_by_name(error: ErrorInfo) -> ExceptionState | None:
-    """Return the state of an error that arrived as text, if its class is a known one."""
+    """Guess the class and arguments of a remote error from its name and message alone.
+
+    So ``except ValueError`` works on the client even if the error's pickle is missing or cannot
+    be loaded. Return None unless the class is built in or one of parallelz, and needs only a
+    message.
+    """
     classes: Mapping[str, object] = {**vars(builtins), **vars(errors)}
     found = classes.get(error.ename)
     if not isinstance(found, type) or not issubclass(found, Exception):

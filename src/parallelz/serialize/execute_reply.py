@@ -15,7 +15,11 @@ REPR_LENGTH_MAX = 80  # characters of a value or of printed text
 
 
 def _representation(mime_type: str) -> Callable[[ExecuteReply], object]:
-    """Return a method that gives the value in this format, as IPython expects it."""
+    """Return a method like ``_repr_html_`` that gives a cell's value as `mime_type`.
+
+    IPython calls such methods to display the result of a remote cell. The method returns the
+    data, a pair of data and metadata, or None if the value lacks that format.
+    """
 
     def represent(reply: ExecuteReply) -> object:
         data = reply.data.get(mime_type)
@@ -111,7 +115,11 @@ class ExecuteReply:
         return f"{as_shown(self.stdout)}{as_shown(self.stderr)}{value}" or repr(self)
 
     def _repr_mimebundle_(self, include: object = None, exclude: object = None) -> object:
-        """Return all representations of the value, for notebooks."""
+        """Return the cell's value in all its formats, by MIME type, for a notebook to show.
+
+        IPython calls this, so a table or image from an engine looks as it would locally. The
+        plain text also has what the cell printed. `include` and `exclude` are ignored.
+        """
         return {**self.data, "text/plain": str(self)}
 
     _repr_html_ = _representation("text/html")

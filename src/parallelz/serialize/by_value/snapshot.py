@@ -142,14 +142,23 @@ class Snapshot:
 
     @functools.cached_property
     def members(self) -> Members:
-        """The mutable objects in the recorded data, by their ids."""
+        """The mutable objects in the recorded data, by their ids.
+
+        They show whether other data, such as an argument, shares an object with the watched
+        one. The two must then be in one pickle, or the receiver would get two separate copies.
+        """
         if len(self._members) == 1:
             return self._members[0]
         return functools.reduce(operator.ior, self._members, {})
 
     @functools.cached_property
     def reads_data(self) -> bool:
-        """Whether any of the functions reads a mutable global value of the program."""
+        """Whether any of the functions reads a mutable global value of the program.
+
+        If the methods of a class do, data that contains the same object must be pickled
+        together with the class. Otherwise the receiver would get two separate copies of that
+        object.
+        """
         return any(
             id(value) in self.members and namespace.get("__name__") in MAIN_MODULES
             for namespace, _, value in self._globals
@@ -205,7 +214,12 @@ class Snapshot:
     def _add_data(
         self, contents_of: Callable[[object], Contents], value: object
     ) -> Iterable[object]:
-        """Record the state of a mutable object; return the functions and classes in it."""
+        """Record the state of a mutable object; return the functions and classes in it.
+
+        `is_unchanged` later compares the object with that state, and the returned code is
+        watched, too. `contents_of` lists the objects in `value`. If the value is too large or
+        cannot be read, the snapshot is marked as incomplete.
+        """
         if not self.is_complete or is_constant(value):
             return ()
         try:
@@ -257,7 +271,12 @@ class Snapshot:
 
 
 def _inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module
-    """Return the objects that are shipped with code, and the code in its annotations."""
+    """Return the objects that a snapshot must watch next, given a function or class.
+
+    These are the objects that are shipped with it, the code in its annotations, and the values
+    in an enumeration's members. A change to any of them makes its pickle stale. Return [] for
+    code that the receiver imports or has inherited by a fork.
+    """
     if inherited.needs_no_reading(code):
         return []
     found = sent_with(code)
@@ -273,7 +292,11 @@ def _code_and_parts(function: FunctionType) -> list[object]:
 
 
 def _class_parts(owner: type) -> list[object]:
-    """Return the names and values of a class's own attributes, its bases and annotations."""
+    """Return the names and values of a class's own attributes, its bases and annotations.
+
+    A snapshot compares this flat list with a later one, item by item. So it notices a change
+    such as ``Model.rate = 2``, after which the class must be pickled again.
+    """
     annotations, attributes = evaluated(owner).values(), vars(owner).copy()
     attributes.pop("__slotnames__", None)  # which pickle notes there
     return [*attributes, *attributes.values(), owner.__bases__, *annotations]
@@ -295,7 +318,10 @@ class _ArraySnapshot:
         self._content = bytes(pickle.PickleBuffer(array).raw())
 
     def is_unchanged(self) -> bool:
-        """Return whether the array is as it was."""
+        """Return whether the array still has the recorded bytes, shape, type and layout.
+
+        If not, a function that reads it must be pickled again, or engines would get stale data.
+        """
         is_alike = _layout_of(self._array) == self._layout
         return is_alike and _are_equal(self._content, pickle.PickleBuffer(self._array).raw())
 
@@ -349,7 +375,11 @@ class _PickleSnapshot:
         self.members = list(compress(members.values(), are_lasting))
 
     def is_unchanged(self) -> bool:
-        """Return whether the objects are as they were."""
+        """Pickle the objects again, and return whether that gives the recorded bytes.
+
+        If not, or if pickling fails, they count as changed, and the function that reads them
+        must be sent again.
+        """
         try:
             _, written, left_out = self._dump()
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
@@ -362,7 +392,11 @@ class _PickleSnapshot:
         )
 
     def _dump(self) -> tuple[pickle.Pickler, list[memoryview], list[object]]:
-        """Return a pickler, what it has written, and the objects that count by identity."""
+        """Pickle the watched objects, to compare the bytes with those of another time.
+
+        Return the pickler, the pieces that it has written, and the objects that were left out
+        of the pickle. These, such as the strings of a table, are compared by identity instead.
+        """
         scale, left_out = SizeCounter(self._nbytes_max, keeps=True), list[object]()
         pickler: Any
         if self._is_by_name:
@@ -378,7 +412,11 @@ class _PickleSnapshot:
 
 
 def _code_among(objects: list[object]) -> list[object]:
-    """Return the by-value code in what pickle has read, also where it only wrote a name."""
+    """Return the functions and classes among `objects` that are sent with their code.
+
+    `objects` are all that a pickler has met in some data. The pickle may only name such code,
+    so comparing pickles would miss a change to it. The snapshot must watch it separately.
+    """
     objects = of_classes(
         objects, lambda k: issubclass(k, (*CODE, MethodType)) or k.__name__ in KINDS
     )
@@ -389,7 +427,12 @@ def _code_among(objects: list[object]) -> list[object]:
 
 
 def _reduce_array(left_out: list[object], array: Any) -> object:  # noqa: ANN401 - numpy is optional
-    """Reduce an array for comparing; the strings of a table are left out."""
+    """Return the reduce value of an array for a pickle that only serves to detect changes.
+
+    If the array holds only immutable objects, such as the strings of a table, these are
+    appended to `left_out`, and only its shape is pickled. They are compared by identity
+    instead.
+    """
     if array.dtype.kind == "O" and atoms().issuperset(
         map(type, items := array.ravel().tolist())
     ):

@@ -35,6 +35,9 @@ def reduce_type_form(form: Any) -> object:  # noqa: ANN401 - see `KINDS`
     """Return the reduce value of a type alias, type parameter or `NewType`.
 
     Return NotImplemented if the receiver can import it.
+
+    Pickle itself would only write its name, which an engine cannot look up if the user's script
+    has defined it. The reduce value lets the engine recreate it.
     """
     kind: Any = type(form)
     if kind.__name__ in ("ParamSpecArgs", "ParamSpecKwargs") and kind.__module__ == "typing":
@@ -65,6 +68,9 @@ def values_of(form: Any) -> dict[str, object] | None:  # noqa: ANN401 - any obje
     For ``NewType("Id", int)``, it contains `int`. The forms are those in `KINDS`, without
     `TypeVar` and the parts of a `ParamSpec`. Return None for any other object, and for one that
     can be imported.
+
+    The cache hashes this dict, so that redefining the alias changes the key of a function that
+    uses it.
     """
     kind = type(form).__name__
     if kind not in (*_WITH_VALUE, "ParamSpec", "TypeVarTuple") or not _is_by_value(form):
@@ -75,7 +81,11 @@ def values_of(form: Any) -> dict[str, object] | None:  # noqa: ANN401 - any obje
 
 
 def limits_of(parameter: object) -> dict[str, object]:
-    """Return the bound, the constraints and the default of a type parameter."""
+    """Return the bound, the constraints and the default of a type parameter.
+
+    They are the values of a dict, which is hashed for the cache key of code that reads them.
+    One that cannot be evaluated is left out.
+    """
     values: dict[str, object] = {}
     for attribute in LIMITS:
         _variable(parameter, attribute, values)
@@ -151,7 +161,12 @@ def _set_values(form: object, values: dict[str, object]) -> None:
 
 
 def _reduce_constructed(form: Any) -> object:  # noqa: ANN401 - as above
-    """Return a reduce value that recreates a type by a call like ``NewType("Id", int)``."""
+    """Return a reduce value that recreates a type by a call like ``NewType("Id", int)``.
+
+    Pickle would only name such a `NewType`, `TypeVar` or alias, and the receiver cannot import
+    it from the user's script. The receiver makes it once, and gets the same object from later
+    pickles.
+    """
     kind: Any = type(form)
     if kind.__name__ in _WITH_VALUE:
         args: tuple[object, ...] = (getattr(form, _WITH_VALUE[kind.__name__]),)
@@ -194,7 +209,11 @@ def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: AN
 
 
 def attributes_of_members(kind: Any) -> dict[str, _Attributes]:  # noqa: ANN401 - an enumeration
-    """Return the extra attributes of an enumeration's members, by the members' names."""
+    """Return the extra attributes of an enumeration's members, by the members' names.
+
+    An example is the ``mass`` that ``Planet.__init__`` sets on each member. They must be
+    shipped and hashed separately, because cloudpickle keeps only names and values.
+    """
     found = {
         name: {key: value for key, value in vars(member).items() if key not in _OF_ENUM}
         for name, member in kind.__members__.items()
@@ -206,6 +225,9 @@ def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN40
     """Return the values in an enumeration's members that may change; [] for other classes.
 
     Each entry has the name of the member, the name of the attribute, and the value.
+
+    These values are shipped with the enumeration, because cloudpickle omits the attributes.
+    They are also watched, so that a change makes the client pickle it again.
     """
     if not isinstance(kind, enum.EnumMeta):
         return []

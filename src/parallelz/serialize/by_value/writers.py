@@ -41,7 +41,11 @@ class Assigned(NamedTuple):
 
 
 def assigned_by_cell(text: str) -> Assigned:
-    """Return the names that a cell sets, except by imports. It may contain magics."""
+    """Return the globals that the source of a cell assigns or changes, except by imports.
+
+    The client records them when engines run the cell, to know which variables have their own
+    values there. Magics and shell commands in `text` are ignored. Invalid code gives no names.
+    """
     with warnings.catch_warnings(action="ignore"):  # the engine gives them
         for source in (text, _IPYTHON_LINE.sub(r"\1\2None", text)):
             try:
@@ -52,7 +56,11 @@ def assigned_by_cell(text: str) -> Assigned:
 
 
 def assigned_by_function(function: FunctionType) -> Assigned:
-    """Return the names that a function sets, also through helpers of its module."""
+    """Return the globals that a function, or a helper in its module, assigns or changes.
+
+    The code is scanned, not run. For an initializer, for example, these are the variables that
+    engines set up themselves, and that the program's copies must not replace.
+    """
     home = function.__globals__
 
     def inside(code: FunctionType) -> list[object]:
@@ -63,7 +71,11 @@ def assigned_by_function(function: FunctionType) -> Assigned:
 
 
 def assigned_by_code(*codes: CodeType) -> Assigned:
-    """Return the names that the code of functions or cells sets itself."""
+    """Return the globals that the code of functions or cells assigns or changes in place.
+
+    The code is scanned, not run, and the functions that it calls or defines do not count. From
+    this, the client knows which variables may have other values on engines than in the program.
+    """
     bound, changed = frozenset[str](), frozenset[str]()
     for facts in map(facts_of, codes):
         bound, changed = bound | facts.bound, changed | facts.changed
@@ -75,6 +87,9 @@ def assigned_in_namespace(code: CodeType, arguments: Iterable[object]) -> Assign
 
     These are the attributes that it assigns, and, if it stores items, the strings and keys in
     its code and its arguments.
+
+    An example is ``globals()["model"] = load()``. The client records the names, to know which
+    variables exist on the engines that run the function.
     """
     facts = facts_of(code)
     names = set(facts.bound_attributes)
@@ -90,6 +105,9 @@ def attributes_set_by(code: CodeType) -> frozenset[str]:
     """Return the names of the attributes that code sets or changes, and of changed globals.
 
     The result has ``a`` for ``x.a = ...``, ``x.a[key] = ...`` and ``x.a.update(...)``.
+
+    From these names, the cache tells that code which engines have run may have set a module's
+    variable, such as ``config.N``, whose value it then cannot know.
     """
     facts = facts_of(code)
     return facts.bound_attributes | facts.changed_attributes | facts.changed
@@ -134,7 +152,11 @@ def certain_writers(functions: Collection[FunctionType], value: object) -> Write
 
 
 def without_unused_methods(functions: Collection[FunctionType]) -> list[FunctionType]:
-    """Leave out the methods that no code calls by name, which only came with their class."""
+    """Leave out the methods that no code calls by name, which only came with their class.
+
+    Engines reset a class if a function that may have changed it is redefined. A method that
+    never runs must not cause that. Functions that are no methods are all kept.
+    """
     words = {word for f in functions for word in facts_of(f.__code__).words if word[:2] != "__"}
     return [
         f
@@ -148,6 +170,9 @@ def _targets(code: CodeType, is_list: bool) -> Iterator[str]:  # noqa: FBT001
 
     If the value in question `is_list`, and the code uses a function such as ``heappush``, all
     globals that it reads count.
+
+    An example is ``table`` in ``table[key] = x``. Only such a visible change makes it worth
+    sending a large value to engines again.
     """
     facts = facts_of(code)
     yield from facts.changed

@@ -87,7 +87,12 @@ class Report(NamedTuple):
 
 
 class Reported:
-    """Pickles a result together with its `Report`; unpickling gives only the result."""
+    """Pickles a result together with its `Report`; unpickling gives only the result.
+
+    The report lists the files that a cached task has used. It is embedded as marked bytes,
+    which the client's cache finds with `report_in`. All other readers of the result need not
+    know of it.
+    """
 
     def __init__(self, value: object, report: Report) -> None:
         data = marshal.dumps(tuple(report), 2)
@@ -109,12 +114,21 @@ class Property(NamedTuple):
     name: str
 
     def cache_clear(self) -> None:
-        """Make the next use compute the value again."""
+        """Delete the value that the `cached_property` has stored, so it is computed again.
+
+        The name is that of the method of `functools.cache`, so that one piece of code can clear
+        both kinds of remembered results.
+        """
         self.attributes.pop(self.name, None)
 
 
 def report_in(data: bytes, frames: Sequence[Buffer]) -> Report | None:
-    """Return the `Report` of used files in a pickled result, without unpickling; or None."""
+    """Return the `Report` of used files in a pickled result, without unpickling; or None.
+
+    `data` and `frames` are the pickle and its buffers. The cache stores the reported states
+    with the result, to tell later whether it is still valid. A damaged report raises
+    CannotCache.
+    """
     stream = payload.pickle_in(data, frames)[0] if frames else data
     found = _FOUND_REPORT.search(stream)
     if found is None:
@@ -126,7 +140,12 @@ def report_in(data: bytes, frames: Sequence[Buffer]) -> Report | None:
 
 
 def variables_among(texts: Iterable[str], environment: Mapping[str, str]) -> list[Use]:
-    """Return the environment variables that strings name."""
+    """Return the environment variables that strings name.
+
+    `texts` are the strings in a cached function or its arguments. One that is a key of
+    `environment`, such as "DATA_DIR", counts as an input of the task, as ``(VARIABLE, name)``.
+    Variables that belong to the engine itself are left out.
+    """
     return [(VARIABLE, t) for t in texts if t in environment and not is_of_engine(t)]
 
 
@@ -187,6 +206,10 @@ def _attributes(own: dict[str, object], methods: Mapping[str, object]) -> dict[s
     """Return an object's attributes by label, with None for those that may yet be set.
 
     `own` is the object's ``__dict__``, and `methods` are searched for assignments.
+
+    So an attribute that a method fills later, such as a loaded table, is among the data that
+    client and engine compare for a cached function. A label is like ``<attribute table>``. A
+    `cached_property` gives a `Property`.
     """
     found: dict[str, object] = {}
     for name, method in methods.items():
@@ -220,7 +243,12 @@ def digest_of_part(label: str, value: Any) -> bytes | None:  # noqa: ANN401 - an
 
 
 class _PartHasher(ValueHasher):
-    """Ignores what engines set up differently: streams, and how processes are started."""
+    """Hashes a variable so that the client and an engine can compare their values of it.
+
+    Streams and `multiprocessing` contexts are ignored, because engines always set these up
+    differently. Otherwise a module with ``out = sys.stdout`` would seem to differ, and prevent
+    caching.
+    """
 
     def _add(self, value: object) -> None:
         streams = (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)

@@ -177,10 +177,13 @@ class CallKeys:
         return partial(call_with_script, (*self._shipped_classes.values(), names), function)
 
     def _note_script(self, found: Fingerprint, digest: bytes) -> None:
-        """Record the script's code and variables in a fingerprint, whose digest is given.
+        """Note which of the script's code and variables a cached call may find by name.
 
-        `shipped` sends those that the function finds by name, and `code_states` gets their
-        digests.
+        `found` is the fingerprint of the function or of code in its arguments, and `digest` is
+        its hash. Pickling misses the variables that only strings name, and subclasses, so
+        `shipped` sends them. `code_states` gets the digest for each of the script's functions
+        and classes, so that a result whose task has loaded one is reused only while that is
+        unchanged.
         """
         self._shipped_names |= found.quoted_names
         self._shipped_classes |= {id(each): each for each in found.subclasses}
@@ -207,7 +210,11 @@ class CallKeys:
         self._hasher.read_once(values)
 
     def look_again(self) -> None:
-        """Forget the files and arrays of earlier calls, because they may have changed."""
+        """Forget the files and arrays of earlier calls, because they may have changed.
+
+        The digests of large arrays and the states of files are remembered between calls. A lazy
+        map must forget them before each item, because its input may refill the same array.
+        """
         self._file_states.clear()
         self._hasher.arrays.clear()
 
@@ -216,6 +223,9 @@ class CallKeys:
 
         `name` is the function's name, and `cwd` the working directory that the key assumes.
         `inodes` identify the files and folders that the function's strings name on the client.
+
+        An engine that differs from the client, as in a module variable or a package version,
+        could compute another result. That must not be cached under this key.
         """
         found, main = self._function, dict[str, object]()
         roots = [(module.__name__, each) for module, each in found.module_variables]
@@ -281,7 +291,12 @@ class CallKeys:
         return key, context
 
     def _digests_behind(self, text: str) -> Iterator[bytes]:
-        """Yield a digest for each variable that a query or formula in an argument names."""
+        """Yield a digest for each variable that a query or formula in an argument names.
+
+        For the argument ``"x > @limit"``, that is the program's variable ``limit``. The digests
+        enter the call's cache key, so that another value of it causes a cache miss. Variables
+        of the script are also noted, to be shipped.
+        """
         for names in self._namespaces:
             for name in self._quoted.in_text(text, names):
                 words = words_in(text) if type(names[name]) is ModuleType else frozenset()
@@ -296,7 +311,12 @@ class CallKeys:
                 yield self._quoted_digests[known]
 
     def _read(self, code: object, words: Iterable[str] = ()) -> tuple[Fingerprint, bytes]:
-        """Return the fingerprint and digest of code that the function may use."""
+        """Return the fingerprint and digest of code that the function may use.
+
+        It is for code that the function's own digest lacks, such as a callback in an argument,
+        which must enter that call's cache key. `words` are further names of attributes that may
+        be read from its modules.
+        """
         found = self._fingerprint(code, self._function.words.union(words))
         self._check(found)
         digest = digest_of_parts(self.versions.parts_of(found))
@@ -373,12 +393,20 @@ class CallKeys:
 
 
 def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
-    """Return one digest that covers all these labels and their digests."""
+    """Return one digest that covers all these labels and their digests.
+
+    `parts` has a hash of each thing that a function depends on, such as its code or a global.
+    The result identifies the function in the cache. The order of the parts does not matter.
+    """
     return digest_of([plain_bytes(sorted(parts.items()))])
 
 
 def add_digests(digests: dict[str, bytes], more: Mapping[str, bytes]) -> None:
-    """Mix each digest in `more` into the one with the same label in `digests`, in place."""
+    """Mix each digest in `more` into the one with the same label in `digests`, in place.
+
+    So several changes, such as those to the variables of one module, give a single digest for
+    the cache, which differs if any of them does. A missing label is added.
+    """
     for label, digest in more.items():
         digests[label] = digest_of([digests.get(label, b""), digest])
 

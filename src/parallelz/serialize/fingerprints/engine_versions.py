@@ -38,7 +38,12 @@ class EngineVersions:
         self._used: set[str] = set()
 
     def parts_of(self, found: Fingerprint) -> dict[str, bytes]:
-        """Return a fingerprint's digests, plus one per package that differs on the engines."""
+        """Return a fingerprint's digests, plus one per package that differs on the engines.
+
+        The cache key is made of these digests, which are named by labels. So a result that
+        engines computed with another version of numpy is kept apart. The packages are also
+        noted for `check`.
+        """
         self._used |= found.packages
         self.has_met_parallelz |= found.uses_parallelz
         parts = self._of_parallelz | found.parts if found.uses_parallelz else found.parts

@@ -33,6 +33,9 @@ _REQUIRED_NAME = re.compile(r"[\w.-]+")
 def state_of_file(path: str) -> bytes:
     """Return a digest of the size and time of a file, or of all files in a directory.
 
+    The content is not read. It stands in a cache key for something without a version, such as a
+    module that the user has compiled, so that rebuilding it changes the key.
+
     Raises
     ------
     CannotCache
@@ -65,7 +68,12 @@ def state_of_file(path: str) -> bytes:
 
 
 def counts(name: str) -> bool:
-    """Return whether a file name counts for a directory's state, unlike ``__pycache__``."""
+    """Return whether a file name counts for a directory's state, unlike ``__pycache__``.
+
+    The cache checks a task's input folders for changes. Generated files, such as bytecode and
+    the cache's own folder, must not count, or merely running the program would invalidate its
+    results.
+    """
     return name not in LEFT_OUT and not name.startswith(CACHE_FOLDER_PREFIX)
 
 
@@ -119,6 +127,10 @@ def distributions_behind(name: str) -> list[str]:
     """Return the distribution of a top-level package, and all that it requires.
 
     Without metadata, a package counts as a distribution of its own name.
+
+    These are names as pip knows them, such as ``scikit-learn`` and ``numpy`` for ``sklearn``.
+    Their versions can affect a task's result, so they are compared between client and engines.
+    A module of the standard library gives [].
     """
     if name in sys.stdlib_module_names:
         return []
@@ -126,13 +138,22 @@ def distributions_behind(name: str) -> list[str]:
 
 
 def distribution_of(name: str) -> str:
-    """Return the distribution that has installed a top-level package."""
+    """Return the distribution that has installed a top-level package.
+
+    For ``sklearn``, that is ``scikit-learn``. Versions are listed under that name, and not
+    under the one that is imported. Without metadata, the package's own name is returned,
+    normalized.
+    """
     others = None if _distribution(name) else _distributions_by_package().get(name)
     return canonical_name(others[0] if others else name)
 
 
 def our_version(distribution: str) -> str:
-    """Return the version of a distribution in this program; "" if it is not installed."""
+    """Return the version of a distribution in this program; "" if it is not installed.
+
+    `distribution` is a name as pip knows it. The client compares this version with that of the
+    engines, and shows it in the warning if they differ.
+    """
     listed = versions_in(first_package_listing()).get(distribution, "")
     if listed.startswith(FROM_FOLDER):
         return listed
@@ -141,7 +162,11 @@ def our_version(distribution: str) -> str:
 
 
 def differs_from_ours(distribution: str, version: str) -> bool:
-    """Return whether this program has another version of a distribution, or lacks it."""
+    """Return whether this program has another version of a distribution, or lacks it.
+
+    `version` is the one that engines have of that installed package. If the two differ, the
+    user is warned, and the engines' version enters the cache keys.
+    """
     return canonical_name(our_version(distribution)) != canonical_name(version)
 
 
@@ -166,7 +191,12 @@ def _distributions_by_package() -> Mapping[str, list[str]]:
 
 @functools.cache
 def _distribution(name: str) -> tuple[str, list[str]] | None:
-    """Return the version of an installed distribution, and the names of those it requires."""
+    """Return the version of an installed distribution, and the names of those it requires.
+
+    Cache keys have these versions, so that an upgrade invalidates results. For one installed
+    from a checkout, whose version rarely changes, a digest of its list of files is appended.
+    Optional requirements are left out. Return None if it is not installed.
+    """
     from importlib import metadata
 
     with contextlib.suppress(metadata.PackageNotFoundError, ValueError):

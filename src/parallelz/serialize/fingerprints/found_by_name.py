@@ -38,7 +38,12 @@ def settable_data() -> dict[str, dict[str, bytes]]:
 
 
 def digests_in(module: str, words: Set[str]) -> dict[str, bytes]:
-    """Return digests of those variables of a module that have these names, and are no code."""
+    """Return digests of those variables of a module that have these names, and are no code.
+
+    `words` are the names in the script, which may have set them, as by ``config.N = 5``. An
+    engine compares its digests with the client's, so that a result computed with other values
+    is not cached.
+    """
     names = getattr(sys.modules.get(module), "__dict__", {})
     return {
         word: digest_of_part(word, (word, names[word])) or b""
@@ -51,6 +56,10 @@ def states_of_modules(data: Mapping[str, Mapping[str, bytes]]) -> dict[str, byte
     """Return digests of the source and the variables of the user's modules, by label.
 
     `data` has the digests of the variables that the script may have set, by module and name.
+
+    A task may import a module by a computed name, which no cache key can foresee. Its result is
+    stored with the digests of the modules that it has loaded, and is reused only while they are
+    the same. A label is like "the module config".
     """
     sources = user_modules.current().sources
     return {

@@ -18,7 +18,12 @@ Question = tuple[Any, ...]
 
 
 class Directories(NamedTuple):
-    """What relative names and "~" mean on a host."""
+    """What relative names and "~" mean on a host.
+
+    `cwd` is the working directory, `home` the home directory, and `separator` is "/" or a
+    backslash. The cache interprets the file names of tasks with these, because engines may run
+    on another host than the client.
+    """
 
     cwd: str
     home: str
@@ -48,28 +53,56 @@ class Answers:
         return [getattr(self, method)(*args) for method, *args in questions]
 
     def place(self) -> tuple[str, str, str]:
-        """Return the working directory, the home directory and the path separator here."""
+        """Return the working directory, the home directory and the path separator here.
+
+        The client needs them to interpret the file names of tasks as the tasks' host does,
+        which may be another one than its own.
+        """
         return self._here.cwd, os.path.expanduser("~"), os.sep
 
     def named(self, texts: Sequence[str], paths: Sequence[str]) -> list[Use]:
-        """Return the files, folders and patterns that strings and paths name."""
+        """Return the files, folders and patterns that strings and paths name.
+
+        `texts` and `paths` are the strings and path objects in a cached function or its
+        arguments. Those that exist on this host count as inputs, so a change to them
+        invalidates the result. Each entry is the kind of input and its name.
+        """
         return [*self._here.named_by(paths, are_paths=True), *self._here.named_by(texts)]
 
     def variables(self, texts: Sequence[str]) -> list[Use]:
-        """Return the environment variables that strings name."""
+        """Return the environment variables that strings name.
+
+        `texts` are the strings in a cached call that reads the environment. Those that are set
+        on this host count as its inputs, so that another value invalidates the result. Each
+        entry is ``(VARIABLE, name)``.
+        """
         return variables_among(texts, os.environ)
 
     def exists(self, name: str) -> bool:
-        """Return whether a file or folder can be reached."""
+        """Return whether a file or folder can be reached.
+
+        The cache asks this on the host where tasks see their files, because the client's own
+        `os.path.exists` may look at another disk. A relative name starts at the tasks' working
+        directory.
+        """
         return self._here.status(name) is not None
 
     def is_newer(self, name: str, time_s: float) -> bool:
-        """Return whether a file, or any in a folder, was changed after this time."""
+        """Return whether a file, or any in a folder, was changed after this time.
+
+        Releases before 0.2.0 did not record the files of a task. So their cached results count
+        as stale if a file that the call names is newer. `time_s` is in seconds since the epoch.
+        """
         found = filter(None, map(self._here.status, self.files_in(name) or ()))
         return any(each.st_mtime > time_s for each in found)
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a file, folder or environment variable still has a recorded state."""
+        """Return whether a file, folder or environment variable still has a recorded state.
+
+        The cache reuses a result only if this holds for all that its task has used. `use` is
+        the kind of input and its name, and `state` is a quick stamp and a digest of the
+        content. For a missing file, NFS is first made to look again.
+        """
         if use[0] != VARIABLE and not self.exists(use[1]):
             self._open_folders_of(use[1])
         return self._here.has(use, state)
@@ -108,7 +141,11 @@ def packed_answers(questions: bytes, own_cwd: str) -> bytes:
 
 
 def unpacked_answers(data: bytes) -> list[Any]:
-    """Return the answers of an engine, or raise CannotCache if it has failed."""
+    """Deserialize an engine's answers to the cache's questions about its files.
+
+    The client asks an engine if it cannot see the tasks' files itself. If the engine has sent
+    the text of an error instead, this raises CannotCache, because the files are then unchecked.
+    """
     answers: list[Any] | str = marshal.loads(data)
     if isinstance(answers, str):
         raise CannotCache(f"an engine could not check the files: {answers}")

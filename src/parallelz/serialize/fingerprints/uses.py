@@ -89,7 +89,11 @@ class Surroundings:
         self._guesses = itertools.count()
 
     def path(self, name: str) -> str:
-        """Return the absolute path of a file name, which may be relative to `cwd`."""
+        """Return the absolute path of a file name, which may be relative to `cwd`.
+
+        That is the working directory of the tasks whose files the cache checks, which need not
+        be the present one of this process.
+        """
         return os.path.join(self.cwd, name) if paths.is_anchored(name) else self._prefix + name
 
     def is_ignored(self, name: str) -> bool:
@@ -163,14 +167,23 @@ class Surroundings:
     # -- states ----------------------------------------------------------------------------
 
     def status(self, name: str) -> os.stat_result | None:
-        """Return the status of a file, or None if it cannot be reached."""
+        """Return the status of a file, or None if it cannot be reached.
+
+        It is that of `os.stat`, with a relative name starting at `cwd`. It uses the original
+        function, because engines replace `os.stat` to see what a task looks at, and the cache's
+        own checks must not count.
+        """
         try:
             return _stat(self.path(name))
         except (OSError, ValueError):
             return None
 
     def inode(self, name: str) -> int:
-        """Return a number that is equal on hosts that share a file, or a pattern's folder."""
+        """Return a number that is equal on hosts that share a file, or a pattern's folder.
+
+        It is the inode number, or 0 if the file is missing. By comparing it with an engine's,
+        the cache learns that both see the very same file, and not two copies.
+        """
         status = self.status(name) or self.status(root_of(name))
         return 0 if status is None else status.st_ino
 
@@ -210,6 +223,9 @@ class Surroundings:
         """Return the present stamp and content digest of a file, folder or variable.
 
         The digest is empty if the content does not count, or is too large to hash.
+
+        The cache stores this pair with a result, and `has` checks it later. The stamp is a
+        cheap marker, such as the size and times. `use` is the kind of input and its name.
         """
         role, name = use
         if role == CONTENT and (found := self._read(name)) is not None:
@@ -223,7 +239,12 @@ class Surroundings:
         return stamp, digest if self.stamp(use) == stamp else b""
 
     def has(self, use: Use, state: State) -> bool:
-        """Return whether a file, folder or environment variable still has a recorded state."""
+        """Return whether a file, folder or environment variable still has a recorded state.
+
+        If not, a cached result that depends on it is stale. `use` is the kind of input and its
+        name, and `state` is a quick stamp and a digest of the content. Either may match, so a
+        file that was only touched counts as unchanged.
+        """
         (role, name), (stamp, digest) = use, state
         if role == LOG and stamp[:1].isdigit():
             return self._tail(name, int(stamp.partition(b" ")[0])) == stamp
@@ -232,12 +253,20 @@ class Surroundings:
         return self.stamp(use) == stamp or bool(digest and self.state(use)[1] == digest)
 
     def are_small(self, names: Iterable[str]) -> bool:
-        """Return whether these files together are small enough to be hashed."""
+        """Return whether these files together are small enough to be hashed.
+
+        If not, reading them would take too long, and the cache detects changes only by their
+        inodes, sizes and times.
+        """
         found = filter(None, map(self.status, names))
         return sum(status.st_size for status in found) <= self._bytes_max
 
     def files_in(self, name: str) -> list[str] | None:
-        """Return all files in a folder or behind a pattern; None if there are too many."""
+        """Return all files in a folder or behind a pattern; None if there are too many.
+
+        Subfolders are searched, too. If a task's input is a folder or a glob such as
+        ``data/*.csv``, the cache checks each of these files for changes.
+        """
         waiting = [name] if self.status(name) else sorted(self._matches(name))
         files, visited = [], set()
         for each in waiting:  # it grows meanwhile
@@ -287,7 +316,12 @@ class Surroundings:
         return None
 
     def _stamp_of(self, name: str, status: os.stat_result) -> tuple[bytes, int]:
-        """Return a file's inode, size and times as bytes, and the time of its last change."""
+        """Return a file's inode, size and times as bytes, and the time of its last change.
+
+        The bytes let the cache see that a file is unchanged without reading it. The time, in
+        nanoseconds, tells whether the change is so recent that another write could leave these
+        bytes the same.
+        """
         changed_ns = time_of_change(self.path(name), status)
         inode = (status.st_ino ^ (status.st_ino >> 64)) % 2**64  # ReFS has 128 bits
         return _STAMP.pack(inode, status.st_size, status.st_mtime_ns, changed_ns), changed_ns
@@ -318,7 +352,11 @@ class Surroundings:
 
 
 def working_directory() -> str:
-    """Return the working directory, or a path where nothing exists if it was deleted."""
+    """Return the working directory, or a path where nothing exists if it was deleted.
+
+    Unlike `os.getcwd`, it does not raise then. The cache can go on, and finds no file under any
+    relative name.
+    """
     try:
         return os.getcwd()
     except OSError:
@@ -329,13 +367,20 @@ def normal(name: str) -> str:
     """Normalize a path: expand "~", and remove "." and needless slashes.
 
     A path with ".." keeps its form on systems where symbolic links decide what that means.
+
+    So the cache records one name for a file, whether the task calls it ``./data//a.csv`` or
+    ``data/a.csv``.
     """
     name = _expanduser(name) if name.startswith("~") and "\0" not in name else name
     return name if ".." in name and paths.LINKS_DECIDE_PARENTS else os.path.normpath(name)
 
 
 def root_of(pattern: str) -> str:
-    """Return the folder in which a pattern begins, or the name itself if it is no pattern."""
+    """Return the folder in which a pattern begins, or the name itself if it is no pattern.
+
+    For ``data/2024/*.csv``, that is ``data/2024``. A glob is no file itself, so the cache looks
+    at this folder, for example to tell whether two hosts share the files.
+    """
     parts = pattern.split(os.sep)
     fixed = [*itertools.takewhile(lambda part: not _WILDCARD.search(part), parts)]
     return os.sep.join(fixed) or (os.sep if fixed else os.curdir)

@@ -60,12 +60,21 @@ Seen = dict[int, tuple[str, object]]
 
 
 def plain_bytes(value: Any) -> bytes:  # noqa: ANN401 - see `PLAIN_TYPES`
-    """Return bytes that are equal only for equal values of equal types."""
+    """Return bytes that are equal only for equal values of equal types.
+
+    They are hashed for cache keys, so they are the same in every process, unlike a pickle.
+    ``1``, ``1.0`` and ``True`` differ. `value` consists of numbers, strings and None, also in
+    tuples, lists and dicts.
+    """
     return marshal.dumps(value, _MARSHAL_VERSION)
 
 
 class ModuleName(str):
-    """Stands for the module with this name, which need not be imported."""
+    """Stands for the module with this name, which need not be imported.
+
+    In a value that is hashed for a cache key, it counts as the module itself, by its source or
+    version. A plain string would only count as text.
+    """
 
     __slots__ = ()
 
@@ -224,7 +233,11 @@ class ValueHasher:
             self._add_items(type(value).__name__, items)
 
     def _add_array(self, value: Any) -> bool:  # noqa: ANN401 - any object
-        """Add a plain array or a number of numpy; return False for all other objects."""
+        """Hash a numeric numpy array or number; return False for any other object.
+
+        The caller must then hash that object as pickle reduces it. The digest of a large array
+        is remembered, so that it is read only once, even if every item of a map has it.
+        """
         numpy, kind = sys.modules.get("numpy"), type(value)
         if numpy is None or not (kind is array_type() or issubclass(kind, numpy.number)):
             return False
@@ -271,7 +284,12 @@ class ValueHasher:
             self._add_owner(value)
 
     def _add_owner(self, method: Any) -> None:  # noqa: ANN401 - a bound method
-        """Add the user's object behind an exported method, as after ``cut = _default.cut``."""
+        """Add the user's object behind an exported method, as after ``cut = _default.cut``.
+
+        Such a method is pickled by its name alone. Without hashing its object, a change to that
+        object would not change the cache key. For a library's object, the version stands for
+        it.
+        """
         if not is_own(type(method.__self__).__module__):
             return  # the version of its package stands for it
         was_lenient = self._is_lenient
@@ -282,9 +300,12 @@ class ValueHasher:
             self._is_lenient = was_lenient
 
     def _check(self, value: Any) -> None:  # noqa: ANN401 - any object
-        """Record a path or other object that points outside itself, or raise CannotCache.
+        """Raise CannotCache for a value that a cache key cannot cover; note some special ones.
 
-        A `Reference` and a writable memmap are refused.
+        A `Reference` is refused because only engines have its value, and a writable memmap
+        because a cached call would not write to it. Paths and instances of `str` subclasses are
+        recorded, so that the files they name can be checked. So are `dependent` functions, for
+        what they require.
         """
         kind: Any = type(value)
         if issubclass(kind, Reference):
@@ -306,7 +327,12 @@ class ValueHasher:
             self.texts.add(str.__str__(value))
 
     def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401 - any object
-        """Return the values that stand for an object in its digest, mostly as pickle would."""
+        """Return the values that stand for an object in its digest, mostly as pickle would.
+
+        So the cache key covers what an engine would get: the constructor, its arguments and the
+        state. A class's ``__cache_key__`` takes precedence. What differs between equal objects
+        of some libraries, such as random ids, is removed.
+        """
         kind: Any = type(value)
         if not self._is_former and (key := getattr(kind, "__cache_key__", None)) is not None:
             return ["__cache_key__", kind, key(value)]
@@ -347,7 +373,11 @@ def _by_content(reduce: Callable[[Any], object], value: object) -> object:
 
 
 class StepHasher(ValueHasher):
-    """A faster `ValueHasher` for bytecode, whose lists are pairs of opcode and argument."""
+    """A faster `ValueHasher` for bytecode, whose lists are pairs of opcode and argument.
+
+    It gives the same digests, but writes a simple pair in one step. That matters because a
+    cache key covers every instruction of the user's functions and modules.
+    """
 
     def _add_container(self, value: Any) -> None:  # noqa: ANN401 - one of `_CONTAINERS`
         if type(value) is not list:
@@ -366,6 +396,9 @@ def _is_seeded_by_system(value: Any) -> bool:  # noqa: ANN401 - any object
     """Return whether this is a `RandomState` that has drawn nothing since ``seed(None)``.
 
     Other unseeded generators cannot be told from those with a long seed.
+
+    Its state is random, so hashing it would give another cache key in every run. Where that is
+    allowed, only its class is hashed instead.
     """
     kind = type(value)
     if kind is not imported_class("numpy.random", "RandomState"):
@@ -464,7 +497,11 @@ def steady_state(kind: Any, state: Any) -> object:  # noqa: ANN401 - any class a
 
 
 def is_generated_hash(function: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether attrs has made this ``__hash__``, whose code differs in each process."""
+    """Return whether attrs has made this ``__hash__``, whose code differs in each process.
+
+    Hashing that code would change a cache key in every run. So only the names that the function
+    uses enter the key.
+    """
     code = function.__code__ if type(function) is FunctionType else None
     return code is not None and code.co_name == "__hash__" and code.co_filename[:6] == "<attrs"
 
@@ -473,7 +510,12 @@ _SCANNED = re.compile(rb"\xa5inner(?:([\xa0-\xbf])|\xd9(.)|\xda(..))", re.DOTALL
 
 
 def files_behind(kind: Any, state: Any) -> list[str]:  # noqa: ANN401 - any class and state
-    """Return the paths and patterns that a lazy table of polars will scan."""
+    """Return the paths and patterns that a lazy table of polars will scan.
+
+    They are hidden in the bytes of its pickled `state`, and the cache must know them to notice
+    when the files change. Return [] if `kind` is no `LazyFrame`. Raise CannotCache if the paths
+    cannot be extracted.
+    """
     if "polars.LazyFrame" not in _bases_of(kind) or type(state) is not bytes:
         return []
     names = []

@@ -117,7 +117,11 @@ class DefinitionCache:
         return kept if kept is not None and kept.is_for(function) else None
 
     def is_large(self, function: object) -> bool:
-        """Return whether checking a function's cached pickle means comparing large values."""
+        """Return whether checking a function's cached pickle means comparing large values.
+
+        Every submission repeats that comparison. So if submitting is slow, this tells whether
+        to warn the user that large values are the cause.
+        """
         kept = self._kept_for(function)
         return kept is not None and kept.snapshot is not None and bool(kept.snapshot.large)
 
@@ -166,14 +170,22 @@ class DefinitionCache:
         return kept.definition
 
     def discard(self, function: object) -> None:
-        """Mark a function's cached pickle as out of date, so that it is pickled again."""
+        """Mark a function's cached pickle as out of date, so that it is pickled again.
+
+        The client does this when a check of the function has raised a warning as an error. A
+        cached pickle would skip the check, and the next attempt would pass.
+        """
         if (kept := self._kept_for(function)) is not None:
             kept.is_valid = False
 
     def _of_object(
         self, function: Callable[..., object], define_frames: DefinePart | None
     ) -> Definition:
-        """Pickle and cache a callable that is no plain function, such as a method."""
+        """Pickle and cache a callable that is no plain function, such as a method.
+
+        Partials and objects with ``__call__`` come here, too. Caching the pickle keeps the
+        object alive, so only a few recent ones are kept, within a limit on their memory.
+        """
         self._objects.pop(_key_of(function), None)
         # This keeps the object alive, so that its id is not reused.
         kept = self._watched(function, partial(is_, function), define_frames)
@@ -255,7 +267,11 @@ class DefinitionCache:
             raise SerializationError(f"function {name}, {error}") from error
 
     def _place(self, graph: Graph) -> GraphPart | None:
-        """Return a stand-in that sends a large global separately; None for a small one."""
+        """Return a stand-in that sends a large global separately; None for a small one.
+
+        `graph` is the value with its own pickle. The stand-in takes its place in the function's
+        pickle, so the value is sent only once, even if the function's code changes.
+        """
         if not graph.is_large:
             return None
         return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
@@ -279,7 +295,11 @@ class DefinitionCache:
         return found
 
     def _together(self, definition: Definition, modules: Modules) -> Definition:
-        """Return the definition of a function that comes with its modules."""
+        """Return a pickled function bundled with the sources of the user's `modules`.
+
+        Engines can then import these without having the files. Large sources are sent
+        separately, once for all functions, and the bundle only names them.
+        """
         alone = self._modules_alone.get(id(modules))
         if alone is None:
             alone = self._modules_alone[id(modules)] = define("modules", payload.dump(modules))
@@ -290,7 +310,11 @@ class DefinitionCache:
         return with_modules(definition, brought, parts)
 
     def _follow_modules(self) -> user_modules.UserModules:
-        """Return the user's own modules; forget all definitions if these have changed."""
+        """Return the user's own modules; forget all definitions if these have changed.
+
+        Definitions are cached pickles of functions, which include the sources of these modules.
+        Reusing one after an edit would run the outdated source on engines.
+        """
         if (own := user_modules.current()) is not self._user_modules:
             self._user_modules, self._kept_bytes = own, 0
             for cached in (self._kept, self._objects, self._with_modules, self._modules_alone):
@@ -312,7 +336,11 @@ class DefinitionCache:
 
 
 def large_globals_of(function: object) -> list[str]:
-    """Return the names of the large global values that a function reads."""
+    """Return the names of the large global values that a function reads.
+
+    When submitting is slow because each call checks these values for changes, the warning lists
+    their names.
+    """
     return [name for name, value in globals_read_by(function).items() if _is_large(value)]
 
 
@@ -339,7 +367,11 @@ def _large_carried_by(function: object, snapshot: Snapshot) -> list[Summary]:
 
 
 def _key_of(function: object) -> tuple[int, ...]:
-    """Return a key that identifies an object, or one method of an object."""
+    """Return the key under which the pickle of a callable object or method is cached.
+
+    Python creates a method object at each access, so its own id is useless. A method's key has
+    the ids of its object and its function instead.
+    """
     if type(function) is MethodType:
         return (id(function.__self__), id(function.__func__))
     return (id(function),)

@@ -102,7 +102,11 @@ class Named(NamedTuple):
 
 
 class Part:
-    """Replaces, in a pickled function, a large value that was sent earlier."""
+    """Replaces, in a pickled function, a large value that was sent earlier.
+
+    Only the value's digest is pickled, and the engine looks up the value by it. So large data,
+    such as the sources of the user's modules, is sent once for all functions.
+    """
 
     def __init__(self, digest: Digest) -> None:
         self._digest = digest
@@ -122,7 +126,11 @@ class GraphPart(NamedTuple):
 
     @property
     def digest(self) -> Digest:
-        """The digest that names the separately sent value."""
+        """The digest that names the separately sent value.
+
+        It is a hash of the value's pickle. An engine looks up the value by it when it unpickles
+        the function.
+        """
         return self.definition.digest
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -165,7 +173,11 @@ def _part(digest: Digest) -> object:
 
 
 def _argument(digest: Digest) -> object:
-    """Unpickle a large argument of a call that an earlier release has stored."""
+    """Unpickle a large argument of a call that an earlier release has stored.
+
+    The argument was sent separately, and `digest` names it. Only the pickles of such stored
+    calls refer to this function, and they could not be loaded without it.
+    """
     return cast("tuple[str, object]", _find_part(digest).copy())[1]
 
 
@@ -184,13 +196,21 @@ _parts: Mapping[Digest, DefinedFunction] = {}
 
 
 def named_definition(module: str, qualname: str) -> Definition:
-    """Return the definition of a function that engines import, without importing it here."""
+    """Return the definition of a function that engines import, without importing it here.
+
+    Its pickle has only the two names. So the client can submit a function whose module it does
+    not want to load, such as the code of engines.
+    """
     return define(qualname, payload.dump(Named(module, qualname)))
 
 
 @cache
 def builtin_task(name: str) -> Definition:
-    """Return the definition of a function that engines have built in."""
+    """Return the definition of a function that engines have built in.
+
+    `name` is a function in `builtin_tasks`, such as "push", "pull" or "execute". The client
+    submits such an operation as an ordinary task, and sends only its name.
+    """
     return named_definition("parallelz.engine.tasks.builtin_tasks", name)
 
 
@@ -205,7 +225,11 @@ def define(name: str, pickled: Payload, parts: Iterable[Definition] = ()) -> Def
 
 
 def define_frames(frames: Payload) -> Definition:
-    """Wrap a group of a pickle's buffers as a definition that is sent separately."""
+    """Wrap a group of a pickle's buffers as a definition that is sent separately.
+
+    The buffers, such as the data of arrays, are named by the digest of their content. So a
+    group that has not changed need not be sent again with the next map.
+    """
     return define(FRAMES, frames)
 
 
@@ -330,7 +354,12 @@ class _WithModules(NamedTuple):
 
 
 class _WithPatch(NamedTuple):
-    """A pickled function, and what its program has changed in its modules."""
+    """A pickled function, and what its program has changed in its modules.
+
+    `patch` has changes such as ``config.N = 5``. An engine applies them before it runs the
+    function, because its own import of the module lacks them. `data` and `buffers` are the
+    function's pickle.
+    """
 
     patch: object
     data: bytes
@@ -389,7 +418,11 @@ class _WithRows(NamedTuple):
 
 
 class _WithClasses(NamedTuple):
-    """A pickled function, and the pickled classes that the arguments of its calls need."""
+    """A pickled function, and the pickled classes that the arguments of its calls need.
+
+    Each class is then sent once with the function, and not with every call. `classes` has the
+    digest and pickle of each. `data` and `buffers` are the function's pickle.
+    """
 
     classes: Sequence[tuple[Digest, bytes]]
     data: bytes
@@ -410,7 +443,12 @@ Their definitions are small, so an engine keeps hundreds of them.
 
 
 class Setups(Protocol):
-    """What functions need of the engine's `SetupStack`, which runs clients' initializers."""
+    """The interface through which a function prepares its engine before a task runs.
+
+    The engine's `SetupStack` implements it. `use` applies the initializers and persistent
+    values of the task's client, and `carried` has those in effect. `module_state` applies the
+    program's changes to its modules, such as ``config.N = 5``.
+    """
 
     carried: Sequence[WithSteps] | None
     module_state: Any  # a `ModuleState`, whose package builds on this one
@@ -473,13 +511,21 @@ class DefinedFunction:
         self._carries_globals = False
 
     def value(self) -> object:
-        """Unpickle this definition of a large value once, and return that object each time."""
+        """Unpickle this definition of a large value once, and return that object each time.
+
+        All functions on the engine that read this value, such as a large global array, then
+        share one object. The pickle is discarded, to free its memory.
+        """
         if self._pickled is not None:
             self._load(self._pickled)
         return self._loaded
 
     def copy(self) -> object:
-        """Unpickle a new copy of this large value. Never use `value` on the same definition."""
+        """Unpickle a new copy of this large value. Never use `value` on the same definition.
+
+        The copy is private, so a task may change it without affecting later tasks. `value`
+        would discard the pickle from which copies are made.
+        """
         assert self._pickled is not None
         data, frames = self._pickled
         if not self._is_for_many:
@@ -489,7 +535,12 @@ class DefinedFunction:
         return payload.load(data, own, are_ours=True)
 
     def frames(self) -> Sequence[Buffer]:
-        """Return the buffers of a definition that only holds buffers of another pickle."""
+        """Return the buffers of a definition that only holds buffers of another pickle.
+
+        The buffers of a large function, such as its array data, are sent as separate
+        definitions. The engine joins them with the function's pickle again. Large ones are made
+        copy-on-write first, so that no task can change the originals.
+        """
         assert self._pickled is not None
         self._pickled = _copied_on_write(self._pickled)
         return self._pickled.buffers
@@ -532,14 +583,24 @@ class DefinedFunction:
 
     @property
     def reusable(self) -> Callable[..., object] | None:
-        """The function, if the next task may call it without another `resolve`."""
+        """The function, if the next task may call it without another `resolve`.
+
+        The engine can then run a batch of short tasks without preparing each. It is None if the
+        function is not loaded yet, is copied for each task, has its results cached, or is a
+        `Reference`, which must be looked up each time.
+        """
         is_settled = self._pickled is None and self._again is None
         if not is_settled or self.expected or isinstance(self._loaded, Reference):
             return None
         return cast("Callable[..., object]", self._loaded)
 
     def variables(self) -> dict[str, Variable]:
-        """Return the globals that came with this function, and that tasks may change."""
+        """Return the globals that came with this function, and that tasks may change.
+
+        The keys are their names, and each `Variable` has a value with its version. If the
+        function is an initializer, the engine uses them to keep later tasks from replacing what
+        the initializer has changed.
+        """
         return {k: v for k, v in self._globals.injected.items() if type(v) is Variable}
 
     def inject(self) -> None:
@@ -566,14 +627,22 @@ class DefinedFunction:
         self.inject()
 
     def unload(self) -> None:
-        """Forget the function, whose modules are dropped; the next call unpickles it again."""
+        """Drop the unpickled function, so that the next task unpickles it again.
+
+        An engine does this when it discards the user's modules that the function came from.
+        Otherwise the function would keep using these discarded modules.
+        """
         self._loaded, self._pickled, self._again = None, self._inner, None
         self._copyable = None
         if self.rows is not None:
             self.rows.forget()
 
     def clear(self) -> None:
-        """Forget the function and its global values, if it can be unpickled again."""
+        """Forget the function and its global values, if it can be unpickled again.
+
+        This frees their memory and mapped files on the engine, as when another map starts. The
+        pickle stays, so a later task of this function still works.
+        """
         if self._inner is not None:
             self.unload()
             self._globals = self._present = Globals({}, {})
@@ -725,7 +794,12 @@ class DefinedFunction:
 
 
 def _copied_on_write(pickled: Payload) -> Payload:
-    """Return a large payload in a form of which each load copies only the written pages."""
+    """Return a large payload in a form of which each load copies only the written pages.
+
+    An engine unpickles it for task after task. Each task can then change its arrays without
+    affecting the others, and without the cost of a full copy. A small payload is returned as it
+    is.
+    """
     is_large = pickled.nbytes > VALUE_BYTES_MAX
     return Payload(pickled.data, for_many_readers(pickled.buffers)) if is_large else pickled
 
@@ -746,6 +820,9 @@ def _overlaps(function: object, values: Collection[object]) -> bool:
     """Return whether a callable's own data shares a mutable object with its globals.
 
     `values` are these globals. The closures of helper functions among them count, too.
+
+    If so, the fresh copy of the callable that each task gets needs fresh globals, too.
+    Otherwise what was one object in the program would be two on the engine.
     """
     if any(type(each) is Variable and each.version == COPY for each in values):
         return True
@@ -755,7 +832,11 @@ def _overlaps(function: object, values: Collection[object]) -> bool:
 
 
 def _writes(function: object) -> bool:
-    """Return whether the code of a callable may change the data that it carries."""
+    """Return whether the code of a callable may change the data that it carries.
+
+    That data is its closure, bound arguments or object. If so, each task needs a fresh copy of
+    the callable, even though it is large. This is a guess from the bytecode.
+    """
     if type(function) is FunctionType:  # usually with a table, too large to copy on suspicion
         codes = (k.__code__ for k in walk(function, is_carried=True) if type(k) is FunctionType)
         return any(
@@ -772,12 +853,19 @@ def _is_small(pickled: Payload) -> bool:
     """Return whether a pickle is small enough to be unpickled again for each task.
 
     The memory of large arrays does not count.
+
+    If so, an engine can afford to give each task a fresh copy of a function that might change
+    its own data. A larger one is copied only if its code seems to do that.
     """
     return _block_of(pickled).nbytes <= VALUE_BYTES_MAX
 
 
 def _block_of(pickled: Payload) -> memoryview:
-    """Return the pickle of a payload, with its small buffers."""
+    """Return the bytes of a payload's pickle and small buffers, without its large buffers.
+
+    The engine measures these bytes to judge what it costs to unpickle a function again, and
+    searches them for mapped files. Large arrays would distort that.
+    """
     return view_of(pickled.data or pickled.buffers[0])
 
 
@@ -804,7 +892,12 @@ class FunctionTable:
         frames: Sequence[Buffer] = (),
         parts: Sequence[Digest] = (),
     ) -> None:
-        """Store a definition when it arrives, without unpickling it."""
+        """Store a pickled function or large value that has arrived, under its `digest`.
+
+        Later tasks name it only by that digest, and it is not unpickled until one runs. `data`
+        and `frames` are the pickle and its buffers. `parts` are the digests of the large values
+        that it needs, which have arrived before it.
+        """
         known = {part: self._known.look_up(part) for part in parts if part in self._known}
         defined = DefinedFunction(self._injected_globals, name, data, frames, known)
         self._known.put(digest, defined, Payload(data, frames).nbytes, parts)
