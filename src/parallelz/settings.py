@@ -95,7 +95,11 @@ _CLUSTER_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 
 
 def ipython_dir() -> Path:
-    """Return IPython's directory of this user: ``$IPYTHONDIR`` or ``~/.ipython``."""
+    """Return IPython's directory of this user: ``$IPYTHONDIR`` or ``~/.ipython``.
+
+    It contains the profiles, where clusters keep their files. A user without a home directory,
+    as in some containers, gets a directory below the temporary one.
+    """
     try:
         return Path(os.environ.get("IPYTHONDIR") or "~/.ipython").expanduser().absolute()
     except RuntimeError:  # containers have users without a home directory
@@ -103,7 +107,11 @@ def ipython_dir() -> Path:
 
 
 def check_system() -> None:
-    """Raise ClusterError if gevent has replaced threads: waits would hang."""
+    """Raise ClusterError if gevent has monkey-patched `threading` in this process.
+
+    parallelz needs real threads, and its waits would hang without them. So clients and clusters
+    check this before they start, and the message says how to keep the threads.
+    """
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and monkey.is_module_patched("threading"):
         raise ClusterError(
@@ -113,7 +121,11 @@ def check_system() -> None:
 
 
 def profile_dirs() -> list[Path]:
-    """Return the directories of all profiles, including spare ones."""
+    """Return the directories of all IPython profiles of this user, to search for clusters.
+
+    That includes the *spare* ones in the temporary directory, which replace profiles that
+    cannot be written, unless other users have access to them.
+    """
     spare = _spare_ipython_dir()
     parents = [ipython_dir(), *([spare] if privacy.is_private(spare) else [])]
     found = {path: None for parent in parents for path in sorted(parent.glob("profile_*"))}
@@ -124,6 +136,9 @@ def profile_dir(
     profile: str | None = None, profile_dir: str | os.PathLike[str] | None = None
 ) -> Path:
     """Return the absolute path of a profile directory, which need not exist.
+
+    That directory has the configuration, connection files and logs of clusters. If a named
+    profile cannot be written, the result is its replacement in the temporary directory.
 
     Parameters
     ----------
@@ -157,7 +172,11 @@ def profile_dir(
 
 
 def profile_argument(path: Path) -> str:
-    """Return the arguments that select a profile directory in a program, for messages."""
+    """Return the Python keyword argument that selects this profile directory, as text.
+
+    That is ``profile='name'`` if possible, and otherwise ``profile_dir='~/path'``. Messages use
+    it to show code that the user can copy.
+    """
     name = path.name.removeprefix("profile_")
     if path == profile_dir(name):
         return f"profile={name!r}"
@@ -167,7 +186,11 @@ def profile_argument(path: Path) -> str:
 
 
 def to_profile(name: str) -> str:
-    """Return the name of a profile; raise ClusterError if it cannot be part of a file name."""
+    """Return the name of an IPython profile unchanged, or raise ClusterError if invalid.
+
+    The name becomes part of the directory name ``profile_<name>``, so it must not be a path.
+    The error tells the user to give a path as `profile_dir`.
+    """
     if os.path.basename(name) != name or "\0" in name or name in (".", ".."):
         raise ClusterError(
             f"{name!r} is not a profile's name; give a directory as profile_dir (--profile-dir)"
@@ -243,27 +266,46 @@ def make_profile_dir(profile_dir: Path) -> None:
 
 
 def log_dir(profile_dir: Path) -> Path:
-    """Return the log directory of a profile."""
+    """Return the directory ``log`` of a profile, where its clusters write their log files.
+
+    Controllers and engines of all clusters in the profile share it. This does not create it.
+    """
     return profile_dir / "log"
 
 
 def config_file(profile_dir: Path, command: str) -> Path:
-    """Return the path of the configuration file of a command, such as ``ipclusterz``."""
+    """Return the path of the configuration file of a command, such as ``ipclusterz``.
+
+    It is the Python file in the profile from which the command takes the user's settings, for
+    example ``ipclusterz_config.py``. It need not exist.
+    """
     return profile_dir / f"{command}_config.py"
 
 
 def connection_file(profile_dir: Path, cluster_id: str, role: ConnectionRole) -> Path:
-    """Return the path of the connection file for a role."""
+    """Return the path of the JSON file that says how to connect to a cluster's controller.
+
+    There is one for each `role`: "client", "engine" and "controller". They contain keys, so
+    they are in the profile's private ``security`` directory.
+    """
     return profile_dir / "security" / f"ipcontrollerz{_suffix(cluster_id)}-{role}.json"
 
 
 def cluster_file(profile_dir: Path, cluster_id: str) -> Path:
-    """Return the path of the cluster file, which lists the processes."""
+    """Return the path of the JSON file that lists the processes of a running cluster.
+
+    Other programs, such as ``ipclusterz``, read it to find the cluster, and to inspect or stop
+    it.
+    """
     return profile_dir / "security" / f"cluster{_suffix(cluster_id)}.json"
 
 
 def job_secrets_dir(profile_dir: Path, cluster_id: str) -> Path:
-    """Return the directory for private variables of batch jobs."""
+    """Return the directory of the scripts that pass secret variables to batch jobs.
+
+    It is in the profile's ``security`` directory, which only the user can read. Jobs read their
+    secret environment variables from there. It is removed with the cluster's other files.
+    """
     return profile_dir / "security" / f"jobs{_suffix(cluster_id)}"
 
 
@@ -279,22 +321,38 @@ def history_keys(profile_dir: Path) -> list[Path]:
 
 
 def database_file(profile_dir: Path, cluster_id: str) -> Path:
-    """Return the path of the SQLite database of a cluster."""
+    """Return the path of the SQLite file that keeps a cluster's history of tasks.
+
+    Each cluster id has its own file in the profile, so a restarted controller or a later reader
+    finds the same history.
+    """
     return profile_dir / f"parallelz{_suffix(cluster_id)}.sqlite"
 
 
 def arguments_dir(profile_dir: Path, cluster_id: str) -> Path:
-    """Return the directory for large arguments of clients that have left a cluster."""
+    """Return the directory for large arguments of clients that have left a cluster.
+
+    The controller saves arguments there that are too large for the database, so that the tasks
+    of these clients can still run after it restarts.
+    """
     return profile_dir / f"parallelz{_suffix(cluster_id)}.arguments"
 
 
 def log_file(profile_dir: Path, cluster_id: str, name: str) -> Path:
-    """Return the path of the log of a process, such as ``controller``."""
+    """Return the path of the log file of a cluster's process, such as ``controller``.
+
+    The file name includes the cluster id, as in ``log/controller-<id>.log``, so that clusters
+    in one profile do not write to the same file.
+    """
     return log_dir(profile_dir) / f"{name}{_suffix(cluster_id)}.log"
 
 
 def log_files(profile_dir: Path, cluster_id: str) -> list[Path]:
-    """Return the logs of all processes of a cluster, including those that have ended."""
+    """Return the paths of the log files of all processes of a cluster, even ended ones.
+
+    Commands and the dashboard show these to the user. The logs of other clusters in the same
+    profile are left out.
+    """
     directory = log_dir(profile_dir)
     suffix = re.escape(_suffix(cluster_id))
     ours = re.compile(rf"(controller|watcher|engines-[^-/.]+){suffix}(\.log|/.+\.log)")
@@ -306,19 +364,30 @@ def log_files(profile_dir: Path, cluster_id: str) -> list[Path]:
 
 
 def shared_memory_root() -> Path:
-    """Return the directory of a file system in memory, which need not exist."""
+    """Return the directory in which clusters keep shared memory, such as ``/dev/shm``.
+
+    Processes on one host pass large data through files there instead of through sockets.
+    ``PARALLELZ_SHARED_MEMORY_DIR`` overrides it. It need not exist.
+    """
     return Path(os.environ.get(SHARED_MEMORY_DIR_VARIABLE) or MEMORY_DIR)
 
 
 def shared_memory_dir(runtime_dir: Path) -> Path:
-    """Return the directory for shared memory of a cluster, given that of its socket."""
+    """Return the directory of the files through which a cluster's processes share memory.
+
+    `runtime_dir` is the directory of the cluster's socket. The result has the same name below
+    `shared_memory_root`, or is inside `runtime_dir` if the system has no file system in memory.
+    """
     if HAS_MEMORY_FILES or os.environ.get(SHARED_MEMORY_DIR_VARIABLE):
         return shared_memory_root() / runtime_dir.name
     return runtime_dir / "memory"  # processes share the cached pages of ordinary files, too
 
 
 def shared_memory_bytes_max() -> int | None:
-    """Return the limit of shared memory from the environment. None: half of the file system.
+    """Return how many bytes of shared memory the user allows for passing large data.
+
+    The limit comes from ``PARALLELZ_SHARED_MEMORY_BYTES_MAX``, where 0 turns shared memory off.
+    None means that it is not set, so half of the file system may be used.
 
     Raises
     ------
@@ -337,7 +406,11 @@ def shared_memory_bytes_max() -> int | None:
 
 
 def to_cluster_id(cluster_id: str) -> str:
-    """Return a cluster id; raise ClusterError if it cannot be part of a file name."""
+    """Return a cluster id unchanged if it is valid; otherwise raise ClusterError.
+
+    The id becomes part of file names, so it may have only up to 64 letters, digits and ``_.-``,
+    beginning with a letter or digit. The empty id is that of the default cluster.
+    """
     if cluster_id and not _CLUSTER_ID.fullmatch(cluster_id):
         raise ClusterError(
             f"{cluster_id!r} is not a cluster id: use up to 64 letters, digits and _ . -,"
@@ -362,7 +435,11 @@ def _spare_ipython_dir() -> Path:
 
 
 def _make_spare(spare: Path, usual: Path) -> None:
-    """Create a spare directory with the configuration of the profile."""
+    """Create `spare`, a directory that replaces the profile `usual` if that is unwritable.
+
+    So a cluster can start even if the home directory is read-only or full. The configuration
+    files are linked or copied. Raise ClusterError if other users have access to its parent.
+    """
     with contextlib.suppress(FileExistsError):
         privacy.make_private_dir(spare.parent)
     if not privacy.is_private(spare.parent):

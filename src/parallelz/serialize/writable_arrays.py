@@ -25,7 +25,11 @@ _CONTAINERS = frozenset([list, tuple, dict])
 
 
 def want_for_all_calls() -> None:
-    """Give all later calls on this engine writable arrays; stored tasks of 0.4.0 call it."""
+    """Make this engine give all later calls writable numpy arrays, not read-only ones.
+
+    It exists for compatibility: tasks that release 0.4.0 has stored in a history call it when
+    they run again.
+    """
     global is_for_all_calls
     is_for_all_calls = True
 
@@ -33,12 +37,22 @@ def want_for_all_calls() -> None:
 def call_with_writable(
     function: Callable[..., object], /, *args: object, **kwargs: object
 ) -> object:
-    """Call a function with writable arrays in place of the positional ones."""
+    """Call `function` after making the numpy arrays in its positional arguments writable.
+
+    Arrays usually arrive read-only on an engine, so that tasks can share their memory. This
+    wraps a map's function that may change them in place, as under `ProcessPoolExecutor`. They
+    are copied if necessary.
+    """
     return function(*writable_arguments(args), **kwargs)
 
 
 def wanting_writable(call: Call) -> Call:
-    """Return the same call, marked so that the engine makes its arrays writable."""
+    """Return the same call, marked so that the engine makes its arrays writable.
+
+    Arrays usually arrive read-only, but functions written for standard pools and executors may
+    change their arguments. The mark is a special keyword argument. A call that cannot contain
+    numpy arrays is not marked.
+    """
     kind, args, kwargs = call
     if array_type() is None or SIMPLE_TYPES.issuperset(map(type, (*args, *kwargs.values()))):
         return call

@@ -117,9 +117,11 @@ class Nanny:
             self.ip = link.getsockname()[0]
 
     def watch(self, sidecar: subprocess.Popen[bytes]) -> None:
-        """Pass the sidecar's address or error on to the process that has started the nanny.
+        """Watch a process of dask or Ray (`sidecar`); return when it must end or has ended.
 
-        Then wait, and return when the sidecar must end or has ended.
+        Meanwhile, pass its address or startup error on to the process that has started this
+        one, and accept connections of the client and of other nannies. It must end when the
+        client, the first nanny or the engines' supervisor is gone.
         """
         assert sidecar.stdout is not None
         self._selector.register(sidecar.stdout, selectors.EVENT_READ)
@@ -146,7 +148,12 @@ class Nanny:
             self._owner_due_s = time.monotonic() + OWNER_WAIT_S
 
     def _admit(self, listener: socket.socket) -> None:
-        """Accept a connection of the client or of another nanny; refuse all others."""
+        """Accept a connection of the client or of another nanny; refuse all others.
+
+        A *nanny* watches one node of dask or Ray. The peer must send the shared secret, because
+        all nodes end when the client's connection closes, and a stranger must not be able to
+        cause that.
+        """
         link, _ = listener.accept()
         greeting = _read_greeting(link, len(self._order.secret) + 1)
         if compare_digest(greeting, self._order.secret + OWNER):
@@ -160,7 +167,12 @@ class Nanny:
         self._selector.register(link, selectors.EVENT_READ)
 
     def end_followers(self) -> None:
-        """Tell the other nannies to end their nodes of dask or Ray, and wait for that."""
+        """Tell the other nannies to end their nodes of dask or Ray, and wait for that.
+
+        A *nanny* is the process that watches one node. The first one calls this before it ends
+        its own node, so that no worker outlives its scheduler. The wait is limited to a few
+        seconds.
+        """
         give_up_s = time.monotonic() + 2 * END_GRACE_S
         for link in self._followers:
             with contextlib.suppress(OSError):

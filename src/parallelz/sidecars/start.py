@@ -25,6 +25,9 @@ REACH_TIMEOUT_S = 5.0
 class Order(NamedTuple):
     """The instructions for a nanny, the process that starts and ends one node of dask or Ray.
 
+    The nanny reads them from its standard input. The node is the *sidecar*. The *head* is the
+    first nanny; the client and all other nannies connect to it, so that all nodes end together.
+
     Attributes
     ----------
     module
@@ -54,6 +57,10 @@ class Order(NamedTuple):
 
 class Answer(NamedTuple):
     """The result of trying to start a node of dask or Ray: its address, or why it failed.
+
+    The *nanny*, the process that watches the node (the *sidecar*), sends it back, so that the
+    client can connect or report the problem. The *head* is the first nanny, to which all others
+    connect.
 
     Attributes
     ----------
@@ -104,7 +111,11 @@ def serve(info: ConnectionInfo, alive_fd: int | None, memory_limit: int | None) 
 
 
 def versions_of(packages: Iterable[str]) -> dict[str, str]:
-    """Return the installed versions, and that of Python; "" if a package is missing."""
+    """Return the installed versions, and that of Python; "" if a package is missing.
+
+    The client and the engines compare these before they start dask or Ray, which needs the same
+    versions on all hosts. Python's is like "3.12", under the key "python".
+    """
     from importlib import metadata  # slow to import, and engines import this module
 
     found = {"python": ".".join(platform.python_version_tuple()[:2])}
@@ -140,7 +151,11 @@ def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Ans
 
 
 def can_reach(address: tuple[str, int]) -> bool:
-    """Return whether this host can connect to an address."""
+    """Return whether this host can open a TCP connection to `address`, a host and a port.
+
+    An engine runs this before a process of dask or Ray starts on the client's host. If it
+    cannot connect back to the client, the user gets a clear error at once.
+    """
     try:
         socket.create_connection(address, REACH_TIMEOUT_S).close()
     except OSError:
@@ -175,7 +190,11 @@ def keep(order: Order, *, has_log: bool = True) -> Answer:
 
 
 def _own_address(info: ConnectionInfo, towards: str) -> str:
-    """Return the address of this host in the network that connects it with the controller."""
+    """Return the IP address at which other hosts can reach a node of dask or Ray here.
+
+    A host may have several, so this picks the one on the route to the controller in `info`. On
+    the controller's own host, it picks the one on the route to `towards`, the client's address.
+    """
     hosts = [Listening.of(url).ip for url in info.tcp_urls]
     if info.host_id == host_id():
         hosts = [towards]
@@ -186,7 +205,11 @@ def _own_address(info: ConnectionInfo, towards: str) -> str:
 
 
 def address_towards(host: str) -> str:
-    """Return from which address this host sends to another one; "" if it cannot."""
+    """Return the local IP address that this host uses to reach `host`, without sending.
+
+    On a host with several networks, that is the address to give to dask or Ray. Return "" if
+    there is no route, or only one through the loopback interface.
+    """
     with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
         probe.connect((host, 9))  # sends nothing
         address = str(probe.getsockname()[0])

@@ -82,13 +82,19 @@ class ArgumentFiles:
         self._do(partial(self._write, number, head, blobs))
 
     def remove(self, numbers: Sequence[int]) -> None:
-        """Have the thread remove the files with these numbers."""
+        """Queue the deletion of these files of large arguments, which no task needs any more.
+
+        The writing thread deletes them, so that a slow disk does not block the controller.
+        Missing files are ignored.
+        """
         self._do(partial(self._remove, numbers))
 
     def stored(self) -> Iterator[StoredFile]:
-        """Yield the files of an earlier process, in order. Call this before anything else.
+        """Yield the files of large arguments that an earlier controller has left, in order.
 
-        They are read on first access.
+        A restarted controller needs them to run the unfinished tasks. Call this before anything
+        else, because it deletes half-written files. Damaged files are logged and skipped, and
+        the content of the others is read on first access.
         """
         if not self._is_ours():
             return
@@ -117,7 +123,11 @@ class ArgumentFiles:
         return StoredFile(number, content[_HEADER.size : start], content[start:])
 
     def clear(self) -> None:
-        """Remove everything at once, also what earlier processes left."""
+        """Delete all files of large arguments and their directory, before returning.
+
+        That includes those of earlier processes. A controller that starts without resuming
+        calls this, because the tasks that needed them will never run. Errors are ignored.
+        """
         with contextlib.suppress(OSError):  # usually there is no directory
             for path in list(self._directory.iterdir()):
                 path.unlink()
@@ -186,7 +196,11 @@ class ArgumentFiles:
 
 
 def _parts_of(blob: Buffer) -> Sequence[Frame]:
-    """Return the bytes of a buffer, without joining its pieces."""
+    """Return the pieces of memory that make up a buffer, to write them to a file in order.
+
+    The buffer may be plain bytes, several pieces or shared memory. They are not joined, because
+    that would copy a large argument.
+    """
     if isinstance(blob, SharedBuffer):
         return blob.holder.own_views([blob.ref])  # only until they are written
     return list(blob.pieces) if isinstance(blob, Pieces) else [blob]

@@ -14,7 +14,10 @@ _MIB = 1024 * 1024
 
 
 class DiskBudget(NamedTuple):
-    """How large the parts of a history may become.
+    """Divides a history's room on disk among its journal, its files and its log.
+
+    With these limits in bytes, all files together stay within 1.25 times the size that the user
+    allows. *Items* are the large arguments and results of maps.
 
     Attributes
     ----------
@@ -38,7 +41,12 @@ class DiskBudget(NamedTuple):
 
     @classmethod
     def within(cls, bytes_max: int | None) -> DiskBudget:
-        """Return the sizes for a history with this limit; None: it has no limit."""
+        """Return how large a history's journal, files and log may be under a size limit.
+
+        Each gets a fraction of `bytes_max`, so that the disk space in use stays near that
+        limit. None means that the history has no limit; the sizes for the default limit then
+        apply.
+        """
         limit = bytes_max or DEFAULT_BYTES_MAX
         return cls(
             journal_bytes=min(limit // 16, 64 * _MIB),

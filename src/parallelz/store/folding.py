@@ -48,6 +48,9 @@ class Folding:
 
     The journal is where the history first appends what arrives. All times are in seconds, by
     any one clock.
+
+    Appending is cheap, but queries find only rows, which cost far more to write. So rows wait
+    until a burst of tasks is over, or the journal is too old or too large.
     """
 
     def __init__(self) -> None:
@@ -57,7 +60,10 @@ class Folding:
         self.frames_bytes = 0
 
     def __bool__(self) -> bool:
-        """Return whether the journal has entries."""
+        """Return whether the history's journal has entries that are not rows yet.
+
+        Queries do not find such records, so they must still be turned into rows.
+        """
         return bool(self._entries)
 
     def appended(
@@ -73,7 +79,11 @@ class Folding:
         self._bytes += nbytes
 
     def folded(self, entry_count: int) -> None:
-        """Record that the first `entry_count` entries have become rows."""
+        """Note that the oldest `entry_count` entries of the history's journal have become rows.
+
+        They then stop counting towards the journal's size and age, which decide when rows must
+        be written next.
+        """
         for _ in range(min(entry_count, len(self._entries))):
             entry = self._entries.popleft()
             self._record_count -= entry.record_count

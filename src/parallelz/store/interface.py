@@ -67,7 +67,11 @@ class StoreError(ParallelzError):
 
 
 class DamageError(StoreError):
-    """The database was damaged or is gone. The next call creates a new one."""
+    """Raised when the file of the history's database was damaged, deleted or replaced.
+
+    In contrast to other store errors, the earlier records are gone. The next call creates a new
+    database, so that recording can continue.
+    """
 
 
 class RecordError(StoreError):
@@ -85,7 +89,11 @@ class Run(NamedTuple):
 
 
 class RecordedRun(NamedTuple):
-    """One life of a cluster from start to stop, as the history has recorded it."""
+    """One life of a cluster from start to stop, as the history has recorded it.
+
+    One database holds many such runs. A reader selects the tasks of one by its `number`.
+    `started_s` is its Unix start time, and `next_s` that of the next run, or None.
+    """
 
     number: int
     started_s: float
@@ -115,7 +123,12 @@ class EngineChange(NamedTuple):
 
 
 class Journaled(NamedTuple):
-    """The oldest entries of the journal: records that are stored, but are not rows yet."""
+    """A batch of the oldest entries in the history's journal, read to turn them into rows.
+
+    The journal is where records are first appended, which is cheap; queries find them only as
+    rows. `Store.journaled` returns this, and `Store.fold` takes it to know which entries to
+    delete.
+    """
 
     run: int  # number of the run in the store
     last: int  # number of the last entry
@@ -167,7 +180,11 @@ class Store(ABC):
         """
 
     def close(self) -> None:  # noqa: B027 - a store may have nothing open
-        """Close the database. The store cannot be used afterwards."""
+        """Close the history's database, to release its connection when it is not needed.
+
+        The store cannot be used afterwards. The base class has nothing open, so it does
+        nothing.
+        """
 
     def _register(self, tables: Tables, run: Run, started_s: float) -> int:
         """Return the database's number for a life of the cluster; add it if it is new."""
@@ -221,12 +238,19 @@ class Store(ABC):
             return tables.number("SELECT max(pickle_version) FROM runs")
 
     def end_run(self, now_s: float) -> int:
-        """Mark the tasks that are pending when the cluster stops as lost; return how many."""
+        """Mark the tasks that are pending when the cluster stops as lost; return how many.
+
+        Otherwise the history would show them as pending although they can never finish. They
+        get a `ClusterError`, and `now_s` as the time of their end.
+        """
         with self._tables(writes=True) as tables:
             return _end_as_lost(tables, CLUSTER_STOPPED, now_s, "run = ?", self._run_number)
 
     def apply(self, records: Sequence[Record]) -> None:
-        """Store all of these records or none. Known values are not changed.
+        """Write records of events, such as submissions and ends of tasks, to the history.
+
+        All of them are stored or none. Known values are not changed, so it is safe to write the
+        same records again after an error.
 
         Raises
         ------
@@ -268,7 +292,11 @@ class Store(ABC):
         """
 
     def rest(self) -> bool:
-        """Do some of the work that `hurry` has postponed; return False to be called again."""
+        """Do some of the database's housekeeping that was put off while much data arrived.
+
+        An example is writing SQLite's write-ahead log back, which `hurry` postpones. Return
+        True if all is done, and False if this must be called again.
+        """
         return True
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
@@ -315,7 +343,11 @@ class Store(ABC):
         return found, 0
 
     def engines(self) -> tuple[list[EngineInfo], int]:
-        """Return the engines that the running cluster has, and the first unused engine id."""
+        """Return the engines that the running cluster has, and the first unused engine id.
+
+        A restarted controller needs both: it waits for these engines to reconnect, and must not
+        give a new engine the id of an earlier one.
+        """
         statement = (
             "SELECT engine_id, cause, info FROM engines WHERE run = ? ORDER BY engine_id"
         )
@@ -381,13 +413,21 @@ class Store(ABC):
         return _of(run)
 
     def delete(self, condition: Condition) -> int:
-        """Delete the matching tasks; return their number."""
+        """Delete the tasks that match a parsed query from the history; return how many.
+
+        This is for deletions that a user asks for, in contrast to `cull`, which enforces the
+        limits. It does not spare pending tasks.
+        """
         self._pruning.forget_count()
         with self._tables(writes=True) as tables:
             return tables.delete(condition)
 
     def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
-        """Return the functions with these digests, without unknown ones."""
+        """Return the stored pickled functions that have these content hashes (`digests`).
+
+        Tasks refer to their function only by its digest, so a restarted controller needs these
+        to run unfinished tasks. Unknown digests are left out.
+        """
         statement = "SELECT digest, name, data, frames FROM functions WHERE digest = ?"
         with self._tables() as tables:
             rows = [row for digest in digests for row in tables.execute(statement, digest)]
@@ -460,7 +500,11 @@ class Store(ABC):
             return tables.page(parse(query), keys, within), (cut, end) if cut else None
 
     def history(self, limit: int | None = None) -> list[str]:
-        """Return the ids of all tasks, or of the newest `limit`, in order of submission."""
+        """Return the ids of all recorded tasks, or of the newest `limit`, the oldest first.
+
+        They are sorted by the time of submission, and include tasks of all clients. No
+        arguments or results are read.
+        """
         newest = self.query({}, ["msg_id"], order=["-submitted"], limit=limit)
         return [str(record["msg_id"]) for record in reversed(newest)]
 
@@ -492,7 +536,11 @@ class Store(ABC):
         return Ends(count, pending, results)
 
     def status(self, task_ids: Sequence[TaskId]) -> dict[str, str]:
-        """Return the status of each known task; ``pending`` if it has not ended."""
+        """Return the status that the history has for each task, by task id, such as "ok".
+
+        A task that has not ended is ``pending``. Unknown ids are left out. No results are read,
+        so this is a cheap way to see which tasks have finished.
+        """
         found = self.query({"msg_id": {"$in": list(task_ids)}}, ["status"])
         return {str(record["msg_id"]): str(record["status"]) for record in found}
 

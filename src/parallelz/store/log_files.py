@@ -30,7 +30,11 @@ Stored = tuple[bytes, Sequence[Frame]]
 
 
 class Location(NamedTuple):
-    """The file and position of a stored result or call, with its size and checksum."""
+    """The file and position of a stored result or call, with its size and checksum.
+
+    The cache and saved maps note one for each record of their log files, so that they can later
+    read and verify that record alone. `frame_count` is its number of separate buffers.
+    """
 
     file: str
     offset: int
@@ -98,7 +102,11 @@ def _checksum(pieces: Iterable[Frame]) -> int:
 
 
 def _seek_magic(file: BufferedReader, offset: int) -> int:
-    """Move to where the next record may begin, or to the end; return that offset."""
+    """Move to the next marker that begins a record, from `offset` on; return its offset.
+
+    This lets a reader skip a damaged part of a log file and go on with the later records. If
+    there is no marker, move to the end.
+    """
     while True:
         file.seek(offset)
         block = file.read(_SEARCH_BYTES)
@@ -110,7 +118,11 @@ def _seek_magic(file: BufferedReader, offset: int) -> int:
 
 
 def open_own(path: Path) -> BufferedReader:
-    """Open a file; raise PermissionError if another user could have written it."""
+    """Open a file for reading; raise PermissionError if another user could have written it.
+
+    Cached results and saved maps are unpickled, which can run any code. So the file must belong
+    to this user, and nobody else may have the right to write it.
+    """
     file = open(path, "rb", opener=open_fd)  # noqa: SIM115
     access = access_of(file.fileno())
     if not access.is_ours or access.others_may_write:
@@ -121,7 +133,11 @@ def open_own(path: Path) -> BufferedReader:
 
 @contextlib.contextmanager
 def removed_if_empty(path: Path) -> Iterator[None]:
-    """Leave no empty file if writing fails, as it does for each result on a full disk."""
+    """Return a context manager that deletes `path` if writing fails and leaves it empty.
+
+    On a full disk, each result that is to be saved would otherwise leave an empty file. The
+    OSError is raised again.
+    """
     try:
         yield
     except OSError:

@@ -57,14 +57,26 @@ class MemoryStore(SqliteStore):
         return self._memory
 
     def _remove_unused_files(self) -> None:
-        """Do nothing, because there are no files."""
+        """Do nothing, because a history in memory keeps no large items in files.
+
+        This overrides the cleanup in which the SQLite store deletes the files that no task
+        refers to.
+        """
 
     def _give_up_a_file(self, unused_bytes_max: int) -> bool:
-        """Do nothing, because there are no files."""
+        """Return False, which means that no file was removed: a history in memory has none.
+
+        This overrides the step in which the SQLite store frees disk space by removing its least
+        used file of large items.
+        """
         return False
 
     def rest(self) -> bool:
-        """Return the memory of removed data to the system; there is no write-ahead log."""
+        """Give the memory of deleted tasks back to the system when the history is quiet.
+
+        The C allocator would otherwise keep it. Return True, which means that no housekeeping
+        is left: this database has no write-ahead log.
+        """
         find_malloc_trim()(0)
         return True
 
@@ -103,5 +115,8 @@ class MemoryStore(SqliteStore):
         return None
 
     def close(self) -> None:
-        """Forget everything."""
+        """Close the database in memory, which discards the whole history of tasks.
+
+        Nothing is saved to disk, so the store cannot be used afterwards.
+        """
         self._memory.close()

@@ -32,7 +32,12 @@ WHERE msg_id > absent.client_uuid || '-' AND msg_id < absent.client_uuid || '.'"
 
 
 class Old(NamedTuple):
-    """A row of finished tasks that can be deleted to make room, with its sizes."""
+    """A row of finished tasks that can be deleted to make room, with its sizes.
+
+    Pruning returns these when the history exceeds its limits. `data_bytes` is the size of
+    arguments and results, and `record_bytes` that of the rest. One row may hold many tasks of a
+    map; `task_count` says how many of them go.
+    """
 
     rowid: int
     record_bytes: int
@@ -41,7 +46,10 @@ class Old(NamedTuple):
 
 
 class Pruning(ABC):
-    """Finds tasks that exceed the limits of a history. A subclass measures its database.
+    """Chooses which old tasks to delete so that a history keeps its age and size limits.
+
+    A limit on the number of tasks applies, too. The store does the deleting. A subclass for
+    each database counts and measures the tasks.
 
     Attributes
     ----------
@@ -64,11 +72,19 @@ class Pruning(ABC):
 
     @abstractmethod
     def count(self, tables: Tables, count_max: int) -> int:
-        """Return the number of stored tasks, or an upper bound that is at most `count_max`."""
+        """Return the number of stored tasks, or an upper bound that is at most `count_max`.
+
+        The caller only needs to know by how much the history exceeds its limit, `count_max`. So
+        a slow exact count can be skipped while the history is clearly below that.
+        """
 
     @abstractmethod
     def size(self, tables: Tables) -> int:
-        """Return how many bytes the history takes."""
+        """Return how many bytes the history takes, to compare that with its size limit.
+
+        The excess decides how many old tasks or results are deleted. Each database measures
+        this in its own way, and may estimate.
+        """
 
     @abstractmethod
     def forgot(self, tables: Tables, doomed: list[Old], *, keeps_rows: bool) -> None:
@@ -78,11 +94,19 @@ class Pruning(ABC):
         """
 
     def forget_count(self) -> None:
-        """Discard the cached counts, because tasks were deleted by other means than pruning."""
+        """Discard the cached counts, because tasks were deleted by other means than pruning.
+
+        The next check of the history's limits then counts again. With the old counts, it could
+        delete more tasks than necessary.
+        """
         self._row_count = None
 
     def _bytes_elsewhere(self, tables: Tables) -> int:
-        """Return how much room the deletion of a task is likely to free in other tables."""
+        """Return how much room the deletion of a task is likely to free in other tables.
+
+        An example is its share of the stored functions. These bytes count when tasks are chosen
+        to make room, so that no more are deleted than necessary. The default is 0.
+        """
         return 0
 
     def doomed(
@@ -131,7 +155,11 @@ class Pruning(ABC):
         return self._first(tables, _EXPENDABLE, surplus), False
 
     def _is_crowded(self, tables: Tables, bytes_max: int) -> bool:
-        """Return whether the tasks would take half of the room even without their data."""
+        """Return whether the tasks would take half of the room even without their data.
+
+        `bytes_max` is the history's size limit. If so, whole tasks must be deleted, and not
+        just their arguments and results, or no room would be left for new results.
+        """
         count_max = bytes_max // (2 * self.ROW_BYTES)
         count = self.count(tables, count_max)
         if count <= count_max:
@@ -152,9 +180,10 @@ class Pruning(ABC):
     def _first(
         self, tables: Tables, condition: str, size: int, count: int = INT_MAX
     ) -> list[Old]:
-        """Return the oldest rows that meet an SQL condition.
+        """Return the next batch of tasks to delete: the oldest rows that meet `condition`.
 
-        They end when they add up to `size` bytes or `count` tasks.
+        The condition is SQL. The rows end when they add up to `size` bytes or `count` tasks.
+        The search continues where the last one ended, so that repeated pruning stays cheap.
         """
         passed = self._passed.pop(condition, 0)
         for after in dict.fromkeys((passed, 0)):  # earlier tasks may have ended since
@@ -175,7 +204,10 @@ class Pruning(ABC):
 def _some(
     rows: Iterable[Row], bytes_max: int, more_bytes: int = 0, count_max: int = INT_MAX
 ) -> list[Old]:
-    """Return the first of the rows, until they add up to `bytes_max` or `count_max` tasks.
+    """Choose just enough of these candidate rows to delete from the history, in order.
+
+    Stop when they add up to `bytes_max` bytes or `count_max` tasks. Each row has its rowid, its
+    size without data, the size of its data and its number of tasks.
 
     Parameters
     ----------

@@ -31,11 +31,18 @@ PATTERN_LENGTH_MAX = 1000
 
 
 class QueryError(ParallelzError, ValueError):
-    """A query is invalid. The message says where, and what would be valid."""
+    """Raised for an invalid query of the task history, such as one with an unknown key.
+
+    The message says where the mistake is, and what would be valid.
+    """
 
 
 class Kind(Enum):
-    """The kind of the values of a key, which decides how they can be tested."""
+    """The type of a field of recorded tasks, which decides how a query may test it.
+
+    For example, only text can be searched with ``$regex``, and pickled data can only be tested
+    for presence.
+    """
 
     TEXT = "text"
     NUMBER = "a number"
@@ -99,7 +106,11 @@ _QUERY_OPERATORS = ("$and", "$or", "$not")
 
 
 class Compare(NamedTuple):
-    """Compares a key of a task with a value, by $eq, $lt, $lte, $gt, $gte, $in or $regex."""
+    """One test in a parsed query of the task history: a task's field against a value.
+
+    For example, ``{"retries": {"$gt": 2}}`` becomes ``Compare("retries", "$gt", 2)``. The
+    operator is $eq, $lt, $lte, $gt, $gte, $in or $regex. The store turns it into SQL.
+    """
 
     key: str
     operator: str
@@ -107,19 +118,30 @@ class Compare(NamedTuple):
 
 
 class Every(NamedTuple):
-    """Matches if all parts match, or if there are none."""
+    """An "and" in a parsed query of the task history: it matches if all `parts` do.
+
+    ``$and`` produces it, and so does a query with several keys. Without parts, as for the query
+    ``{}``, it matches every task.
+    """
 
     parts: tuple[Condition, ...]
 
 
 class Some(NamedTuple):
-    """Matches if at least one part matches."""
+    """An "or" in a parsed query of the task history: it matches if any of `parts` does.
+
+    The operator ``$or`` produces it, and the store turns it into SQL.
+    """
 
     parts: tuple[Condition, ...]
 
 
 class Not(NamedTuple):
-    """Matches if its part does not."""
+    """A negation in a parsed query of the task history: it matches if `part` does not.
+
+    Operators such as ``$not``, ``$ne`` and ``$nin`` produce it, so that `Compare` needs no
+    negative forms.
+    """
 
     part: Condition
 
@@ -131,7 +153,10 @@ Condition = Compare | Every | Some | Not
 
 
 def parse(query: Mapping[str, object]) -> Condition:
-    """Check a query and return its condition.
+    """Check a user's query of the task history, and return it as a tree of conditions.
+
+    The query is a dictionary in the style of MongoDB, such as ``{"retries": {"$gt": 2}}``. The
+    store turns the tree into an SQL condition.
 
     Parameters
     ----------
@@ -151,7 +176,10 @@ def parse(query: Mapping[str, object]) -> Condition:
 
 
 def comparisons(condition: Condition) -> list[Compare]:
-    """Return all comparisons in a condition."""
+    """Return all single tests in a parsed query as a flat list, from left to right.
+
+    So a caller can count or inspect them, however deeply "and", "or" and "not" are nested.
+    """
     if isinstance(condition, Compare):
         return [condition]
     parts = [condition.part] if isinstance(condition, Not) else condition.parts
@@ -159,7 +187,11 @@ def comparisons(condition: Condition) -> list[Compare]:
 
 
 def statuses_named(condition: Condition) -> set[object]:
-    """Return the values that a condition looks for, or excludes, as the status of a task."""
+    """Return the task statuses that a parsed query looks for or excludes.
+
+    The client uses them to warn about a status that the history never records, such as
+    "running", because that would silently match nothing.
+    """
     named: set[object] = set()
     for key, name, value in comparisons(condition):
         if key == "status" and name in ("$eq", "$in"):
@@ -168,7 +200,11 @@ def statuses_named(condition: Condition) -> set[object]:
 
 
 def check_keys(keys: Sequence[object]) -> None:
-    """Raise QueryError if one of these is not a key of tasks."""
+    """Raise QueryError if one of `keys` is not the name of a field of recorded tasks.
+
+    The message suggests valid names. Keys become part of the SQL text, so this also prevents
+    SQL injection.
+    """
     for key in keys:
         if not isinstance(key, str) or key not in KEYS:
             raise QueryError(f"unknown key {key!r}; {nearest(str(key), KEYS)}")
@@ -254,7 +290,11 @@ def _equal(key: str, value: object) -> Compare:
 
 
 def _statuses(values: Sequence[object]) -> tuple[object, ...]:
-    """Replace the states that users see, such as "failed", with their statuses."""
+    """Expand the task states in a query to the statuses that the history stores.
+
+    Users see "failed", for example, where the database has "error", "timeout" or "lost". Other
+    values stay as they are.
+    """
     groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
     return tuple(status for group in groups for status in group)
 
@@ -312,7 +352,12 @@ def _values(key: str, name: str, values: object) -> tuple[str | int | float | No
 
 
 def _pattern(key: str, name: str, pattern: object) -> str:
-    """Return the regular expression for $regex or $glob."""
+    """Check the pattern of a query's test, and return it as a regular expression.
+
+    `name` is the operator: a ``$glob`` such as ``fit*`` is translated, so that stores need only
+    support ``$regex``. Raise QueryError if the field `key` is not text, or if the pattern is
+    invalid or too long.
+    """
     if not is_tag(key) and KEYS[key] is not Kind.TEXT:
         raise QueryError(f"{key!r} is {KEYS[key].value}; {name} only works with texts")
     if not isinstance(pattern, str) or len(pattern) > PATTERN_LENGTH_MAX:
@@ -334,6 +379,10 @@ def _pattern(key: str, name: str, pattern: object) -> str:
 
 
 def column(key: str) -> str:
-    """Return the SQL expression for a field of tasks that queries can name, such as "host"."""
+    """Return the SQL expression for a field of tasks that queries can name, such as "host".
+
+    Most fields are columns, but "host" is looked up in the table of engines, and "error" joins
+    two columns. Raise QueryError for an unknown key.
+    """
     check_keys([key])
     return _EXPRESSIONS.get(key, f'"{key}"')

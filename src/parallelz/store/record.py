@@ -74,7 +74,11 @@ class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=Fals
 
 
 class SubmissionRecord(BaseRecord, frozen=True):
-    """Tells the history that a client has submitted tasks."""
+    """Tells the history that a client has submitted tasks.
+
+    The controller sends it to the recorder, which adds them as pending. It has their arguments
+    unless these are too large, so that a restarted controller can run them.
+    """
 
     client: SessionId
     message: SubmitMessage  # without its data if that is omitted
@@ -85,7 +89,11 @@ class SubmissionRecord(BaseRecord, frozen=True):
 
 
 class EndRecord(BaseRecord, frozen=True):
-    """Tells the history that a task has ended, and how."""
+    """Tells the history that a task has ended, and how.
+
+    The controller sends it to the recorder, which stores the status and the result or error, so
+    that clients can fetch them later. Of a result that is too large, it has only the size.
+    """
 
     message: TaskEnded  # without its data if that is omitted
     engine_uuid: SessionId  # "": the task never ran
@@ -95,7 +103,11 @@ class EndRecord(BaseRecord, frozen=True):
 
 
 class BatchEndRecord(BaseRecord, frozen=True):
-    """Tells the history that several tasks of a client have succeeded, or were aborted."""
+    """Tells the history that several tasks of a client have succeeded, or were aborted.
+
+    One record for a whole batch from one engine costs the controller far less than an
+    `EndRecord` for each task.
+    """
 
     client: SessionId
     message: BatchEnded
@@ -129,7 +141,11 @@ class FunctionRecord(BaseRecord, frozen=True):
 
 
 class AbsenceRecord(BaseRecord, frozen=True):
-    """A client was not there to receive a result, so the history may have the only copy."""
+    """Tells the history that a client was not connected when one of its results arrived.
+
+    The history may then have the only copy. So when it must make room, it deletes the results
+    of this client last.
+    """
 
     client: SessionId
 
@@ -145,7 +161,11 @@ Record = (
 
 
 class WithFrames:
-    """An encoded history record of a map, with the separate buffers of its large items."""
+    """An encoded history record of a map, with the separate buffers of its large items.
+
+    It keeps the two together until the recorder has stored them. Its `len` is their total size
+    in bytes, so it can be counted like a plain encoded record.
+    """
 
     def __init__(self, raw: msgspec.Raw, frames: Sequence[Buffer]) -> None:
         self.raw, self.frames = raw, frames
@@ -159,11 +179,18 @@ class FiledFrame(SharedBuffer):
     """A buffer whose bytes are in a file beside the history's database.
 
     `ref.segment` is the number of that file.
+
+    The large items of a map are written there when they arrive. `unpacked` recognizes this
+    type, and refers to their place in the file instead of reading them again.
     """
 
 
 class FiledItem(msgspec.Struct, frozen=True, gc=False):
-    """Where the large argument or result of a map's item is in a file of the history."""
+    """The place of a map item's large argument or result in a file beside the database.
+
+    It stands for the bytes while the task's row is written, so that they need not be read and
+    copied again. `file` is the file's number, and `start` the offset in it.
+    """
 
     file: int
     start: int
@@ -267,7 +294,11 @@ class Unencoded(msgspec.Struct, frozen=True, gc=False):
     frames: Sequence[Buffer] = ()  # of a slice; they travel beside the record
 
     def encode(self) -> msgspec.Raw:
-        """Encode the record now, and return its msgpack bytes."""
+        """Build this deferred history record now, and return its msgpack bytes.
+
+        The work was put off until the record is sent to the recorder, so that it does not delay
+        tasks.
+        """
         return self.function(*self.args)
 
 
@@ -298,7 +329,12 @@ def with_their_frames(
 
 
 def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
-    """Return the message in an encoded record if it submits or ends many tasks; else None."""
+    """Return the message in an encoded history record if it is about many tasks at once.
+
+    That is the submission of a map, or the end of a batch. Only these may have separate
+    buffers, and are stored as one row. Return None for other records, and for those that cannot
+    be decoded.
+    """
     with contextlib.suppress(*DECODE_ERRORS):  # whoever writes it reports that
         message = getattr(decode(raw), "message", None)
         if isinstance(message, SubmitMap | BatchEnded):
@@ -316,12 +352,21 @@ def encode(record: Record) -> msgspec.Raw:
 
 
 def keeps(size: int, count: int = 1) -> bool:
-    """Return whether the history stores arguments of `size` bytes that `count` tasks share."""
+    """Return whether the history stores arguments of `size` bytes that `count` tasks share.
+
+    The limits are `PAYLOAD_BYTES_MAX` for one task, and `RECORD_BYTES_MAX` for `count` copies.
+    Of larger data, the history has only the size, so another process must keep it while it is
+    needed.
+    """
     return size <= PAYLOAD_BYTES_MAX and size * count <= RECORD_BYTES_MAX
 
 
 def payload_bytes(message: SubmitMessage, buffers: Sequence[Buffer]) -> int:
-    """Return the total size of the arguments of these tasks in bytes."""
+    """Return the total size in bytes of the arguments of the tasks in a submission.
+
+    It decides whether the history has room to store them. `buffers` travel beside the message.
+    A call that goes to several engines counts once for each.
+    """
     if isinstance(message, SubmitMap):
         return inline_bytes(message.items) + _size_of(buffers)
     count = len(message.engine_ids) if isinstance(message, SubmitDirect) else 1
@@ -351,7 +396,11 @@ def submitted(
     arrived_s: float,
     has_room: bool = True,  # noqa: FBT001, FBT002 - is called with a tuple of arguments
 ) -> msgspec.Raw:
-    """Encode the record of a submission, with its payload or only the payload's size.
+    """Encode the history's record that a client has submitted tasks, for the recorder.
+
+    The record includes their arguments (the *payload*), so that they can run again after a
+    restart. If these are too large, it has only their size. `name` is the function's name, and
+    `arrived_s` the Unix time at which the controller got the message.
 
     Parameters
     ----------
@@ -408,7 +457,11 @@ def ended(
 def ended_unclaimed(
     message: TaskEnded, engine_uuid: str, buffers: Sequence[Buffer], ended_s: float
 ) -> msgspec.Raw:
-    """Encode the record of a task's end whose result no client has received."""
+    """Encode the record of a task's end whose result no client has received.
+
+    The history may then have the only copy, so the record includes a result of up to
+    `UNCLAIMED_BYTES_MAX`, far more than usual. If that cannot be read, the usual limit applies.
+    """
     try:
         return ended(message, engine_uuid, buffers, ended_s, UNCLAIMED_BYTES_MAX)
     except (SerializationError, MemoryError):  # its shared memory cannot be read
@@ -426,7 +479,11 @@ def batch_ended(
 def function_defined(
     digest: Digest, name: str, data: bytes, buffers: Sequence[Buffer]
 ) -> msgspec.Raw:
-    """Encode the record of a function's definition, which includes data of any size."""
+    """Encode the record that gives the history a pickled function, whatever its size.
+
+    A restarted controller needs it to run unfinished tasks, which refer to it by `digest`, its
+    hash. `data` is the pickle, and `buffers` are its separate buffers.
+    """
     frames = _encode_frames(buffers) if buffers else b""
     return encode(FunctionRecord(digest, name, data, frames))
 

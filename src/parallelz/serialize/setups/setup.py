@@ -68,7 +68,11 @@ class Setup:
         self.take((Global(name=name), before.get(name, Binding())) for name in changed)
 
     def release(self, names: Iterable[str]) -> None:
-        """Remove these globals from this setup, so that `leave` does not undo their values."""
+        """Remove these globals from this setup, so that `leave` does not undo their values.
+
+        A *setup* is what the initializers of one client or pool have changed. When an ordinary
+        push overwrites such a global, the pushed value must stay for all clients.
+        """
         for name in names:
             self._outer.pop(Global(name=name), None)
 
@@ -84,7 +88,11 @@ class Setup:
             self._entered_with = current_injected_globals().bindings()
 
     def enter(self) -> None:
-        """Put this setup's values into their variables and objects. Call `prepare` first."""
+        """Put this setup's values into their variables and objects. Call `prepare` first.
+
+        A *setup* is what the initializers of one client or pool have changed. The engine enters
+        it before it runs that owner's tasks, so the initializers need not run again.
+        """
         for slot, state in self._own.items():
             slot.write(state)
         self.is_in_place = True

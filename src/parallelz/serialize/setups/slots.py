@@ -73,16 +73,28 @@ class Global(Slot):
     """Saves and restores one global variable of the engine, which an initializer may set."""
 
     def read(self) -> Binding:
-        """Return the global's value, and who has put it there."""
+        """Return the value of this engine global, and whether a function or a user set it.
+
+        `write` restores both later, when the engine switches between the initializers of
+        different clients or pools.
+        """
         return current_injected_globals().binding(self.name)
 
     def write(self, state: Binding) -> None:
-        """Restore the global's value, and the record of who has put it there."""
+        """Set or delete this engine global, so that it is as `read` has found it earlier.
+
+        That includes the record of whether a function or a user set it. The engine does this to
+        apply or undo an initializer when it switches between clients or pools.
+        """
         current_injected_globals().bind(self.name, state)
 
 
 class _Item(Slot):
-    """Saves and restores one variable of a module, or one environment variable."""
+    """Saves and restores one variable of a module, or one environment variable.
+
+    An initializer may set it, and the engine undoes that for the tasks of other clients and
+    pools. `holder` is the module's dictionary or `os.environ`.
+    """
 
     def read(self) -> State:
         return self.holder.get(self.name, MISSING)
@@ -106,7 +118,11 @@ class _ClassAttribute(Slot):
 
 
 class _Content(Slot):
-    """Saves and restores all items of a container, or all attributes of an object."""
+    """Saves and restores all items of a container, or all attributes of an object.
+
+    An initializer may change a list, dict or set in place. The engine undoes that for other
+    clients and pools by refilling the same object, so that all references to it stay valid.
+    """
 
     def read(self) -> list[object]:
         if type(self.holder) in _MAPPINGS:
@@ -124,7 +140,11 @@ class _Content(Slot):
 
 
 class _Member(Slot):
-    """Saves and restores one attribute that an object has in its ``__slots__``."""
+    """Saves and restores one attribute that an object has in its ``__slots__``.
+
+    An initializer may change it, and the engine undoes that for the tasks of other clients and
+    pools. An attribute that was not set is deleted again.
+    """
 
     def __init__(self, holder: object, member: MemberDescriptorType) -> None:
         super().__init__(holder, member.__qualname__)
@@ -161,7 +181,11 @@ class _Elements(Slot):
 
 
 class _Directory(Slot):
-    """Saves and restores the working directory, and tolerates that it has been deleted."""
+    """Saves and restores the working directory, and tolerates that it has been deleted.
+
+    An initializer may call `os.chdir`, which must not affect the tasks of other clients and
+    pools on the same engine.
+    """
 
     def read(self) -> str:
         try:
@@ -344,7 +368,11 @@ def _table_of(holder: type | Mapping[str, object]) -> dict[str, object]:
 
 
 def _wrapped_by(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
-    """Return the objects inside a tuple, `partial` or method; nothing for other objects."""
+    """Return the objects inside a tuple, `partial` or method; nothing for other objects.
+
+    These wrappers cannot be changed themselves, but an initializer can change what they hold.
+    So the snapshot of the state that it could change must look inside them.
+    """
     kind = type(value)
     if kind is tuple:
         return list(value)

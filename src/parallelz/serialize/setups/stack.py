@@ -147,11 +147,21 @@ class SetupStack:
         importable.settings.override({k: v for s in active for k, v in s.settings.items()})
 
     def restorer(self) -> Callable[[], None]:
-        """Return a function that puts the present setups back after other tasks have run."""
+        """Return a function that puts the present setups back after other tasks have run.
+
+        A *setup* is what the initializers of one client or pool have changed. A task that waits
+        may lend its engine to other tasks, and must find its own globals again when it
+        continues.
+        """
         return partial(self._arrange, list(self._active))
 
     def note_push(self, names: Iterable[str]) -> None:
-        """Keep pushed globals for all clients, unless a persistent push is setting them."""
+        """Make globals that an ordinary push sets stay when the engine switches clients.
+
+        If an initializer has set the same `names` earlier, undoing that initializer would
+        otherwise undo the push, too. Do nothing during a persistent push or an initializer,
+        whose values belong to their own client or pool.
+        """
         if self._active and not self._active[-1].is_running:
             self._active[0].release(names)
 
@@ -160,6 +170,9 @@ class SetupStack:
 
         A pool of the present client counts as closed unless it is in `pools`. Active setups
         stay.
+
+        A *setup* is what the initializers of one client or pool have set on this engine. Its
+        values would otherwise stay in memory after their owner has gone.
         """
         for key, setup in list(self._known.items()):
             is_closed = (

@@ -119,7 +119,12 @@ def _claiming_changed(names: Iterable[str]) -> Iterator[None]:
 
 
 def _reach_of_push(names: Sequence[str]) -> Reach:
-    """Save the state of the objects that a push to names like ``a.b`` or ``x[3]`` changes."""
+    """Return a snapshot of the objects that a push to ``a.b`` or ``x[3]`` may change.
+
+    Such a persistent push changes an object in place. Comparing with the snapshot afterwards
+    shows what to undo before the engine runs tasks of other clients. Plain variable names are
+    ignored.
+    """
     words = re.findall(r"\w+", " ".join(name for name in names if not name.isidentifier()))
     return Reach(None, map(current_injected_globals().namespace.get, words), words)
 
@@ -141,7 +146,11 @@ def _watched(setup: Setup, find_reach: Callable[[], Reach]) -> Iterator[None]:
 
     @contextlib.contextmanager
     def unwatched(module: ModuleType) -> Iterator[None]:
-        """Leave the effects of an import to all setups, because it happens only once."""
+        """Keep what the import of `module` changes out of an initializer's recorded changes.
+
+        Those changes are undone for other clients and pools. But a module is imported only
+        once, so its effects must stay for all of them.
+        """
         nonlocal reach
         setup.take(reach.changes())
         yield

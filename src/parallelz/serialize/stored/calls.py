@@ -76,6 +76,9 @@ def with_steps_of(
     """Return `definition` with the initializers and persistent pushes of a stored function.
 
     With `only_pools`, only those of pools are taken.
+
+    When stored tasks are resubmitted with another function (`definition`), they still need the
+    globals that were set up for the original one (`stored`).
     """
     for wrapper in reversed([*_wrappers_of(stored)]):
         if isinstance(wrapper, WithSteps) and (POOL_MARK in wrapper.client or not only_pools):
@@ -88,6 +91,9 @@ def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
     """Yield the titles of a stored function's initializers and pushes from other clients.
 
     Those of the pools of `client` do not count as from others.
+
+    Resubmitted tasks keep what an earlier client has set up in this way, and the user gets a
+    warning that names it.
     """
     for wrapper in _wrappers_of(stored):
         if isinstance(wrapper, WithSteps) and wrapper.client.partition(POOL_MARK)[0] != client:
@@ -95,9 +101,12 @@ def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
 
 
 def _wrappers_of(definition: Definition) -> Iterator[WithSteps | definitions._WithClasses]:
-    """Yield the wrappers of a pickled function that bring classes or initializers.
+    """Yield the outer layers of a pickled function, which carry classes or initializers.
 
     The function itself is not unpickled.
+
+    Stored calls still need these when they are resubmitted with another function. The function
+    itself is not unpickled, because it is being replaced.
     """
     data, frames = definition.payload
     while True:

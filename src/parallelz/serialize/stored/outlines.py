@@ -50,7 +50,12 @@ class Outline:
     members: tuple[bytes, list[memoryview]] | None  # of an enumeration: pickled values by name
 
     def misfit(self, kind: type) -> str:
-        """Return why the stored objects cannot be objects of this class; "" if they can."""
+        """Return why stored objects cannot be loaded as instances of `kind`; "" if they can.
+
+        `kind` is this program's class with the stored class's name. Their bases, fields,
+        enumeration members and attributes are compared. The reason appears in a warning to the
+        user.
+        """
         return (
             self._of_bases(kind)
             or self._of_fields(kind)
@@ -93,6 +98,9 @@ class Outline:
         """Return how the attributes that two classes' constructors set differ, or "".
 
         This compares the stored class with `kind`, if they do not list their fields.
+
+        A difference means that stored objects would lack an attribute or have an obsolete one,
+        so they must not be loaded as instances of `kind`.
         """
         if self.assigned is None or self.fields:
             return ""
@@ -112,27 +120,43 @@ def _only_in(one: _Assigned, other: _Assigned) -> set[str]:
     """Return the attributes that the constructor of class `one` sets, and `other` never.
 
     Each class is given as the attributes that its methods assign, by the names of the methods.
+
+    If there are any, a stored class and the program's class of that name keep different data,
+    so one cannot replace the other.
     """
     initial = {name for each in _CONSTRUCTORS for name in one.get(each, ())}
     return initial.difference(*other.values())
 
 
 def _fields_among(listed: Iterable[object], attributes: Mapping[str, object]) -> list[str]:
-    """Return the names of fields, which are sorted unless objects may be pickled as tuples."""
+    """Return a class's field names in a form for comparing it with a stored class.
+
+    They are the strings in `listed`. They are sorted, because their order does not matter,
+    unless the class's `attributes` show that its objects may be pickled as tuples.
+    """
     names = [each for each in listed if isinstance(each, str)]
     is_positional = "__slots__" in attributes and "__match_args__" in attributes
     return names if is_positional else sorted(names)
 
 
 class StoredClasses:
-    """Finds and describes the classes that a parsed pickle contains by value."""
+    """Finds and describes the classes that a parsed pickle contains by value.
+
+    It does so without creating them or running their code. A reader of stored results can then
+    decide whether its own class of the same name can take the place of each.
+    """
 
     def __init__(self, graph: PickleGraph) -> None:
         self.graph = graph
         self._nodes: dict[str, Node] = {}  # by the ids of the classes
 
     def nodes(self, until: str | None = None) -> dict[str, Node]:
-        """Return the classes by their ids: all, or at least the one with the id `until`."""
+        """Return the nodes of the parsed pickle that define classes, by the classes' ids.
+
+        They serve to inspect or replace a stored class without creating it. With `until`,
+        parsing stops once the class with that id is complete, which saves time for a large
+        pickle.
+        """
         for node in () if until in self._nodes else self.graph.progress:
             if class_id := _id_of(node):
                 self._nodes.setdefault(class_id, node)
@@ -177,7 +201,11 @@ class StoredClasses:
 
 
 def _id_of(node: Node) -> str:
-    """Return the id of a class that is pickled by value; "" for any other object."""
+    """Return the id of the class that this node of a parsed pickle defines, or else "".
+
+    Only a class that is pickled by value, such as one of a script, has an id. This finds such
+    classes without unpickling, so that the program's own can replace them.
+    """
     match node.call:
         case ("_make", [class_id, make, _]) if make.name.startswith("_make_skeleton_"):
             return str(class_id.value)

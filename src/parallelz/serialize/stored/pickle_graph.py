@@ -18,7 +18,11 @@ _UPDATES = frozenset(["APPEND", "APPENDS", "SETITEM", "SETITEMS", "ADDITEMS", "B
 
 @dataclass(eq=False, slots=True, repr=False)
 class Node:
-    """One instruction of a pickle with its operands, which stands for the object it makes."""
+    """One object in a parsed pickle: the instruction that makes it, with its operands.
+
+    Nodes let a reader inspect or replace stored classes without unpickling anything. `updates`
+    are the later instructions that add the object's items or set its state.
+    """
 
     opcode: str
     code: bytes  # the instruction as it is in the pickle
@@ -29,32 +33,51 @@ class Node:
 
     @property
     def name(self) -> str:
-        """The qualified name of an imported function or class; "" for other objects."""
+        """The qualified name of the function or class that this pickle node imports, or "".
+
+        It shows what a pickle refers to, such as the base of a stored class, without importing
+        it.
+        """
         if self.opcode == "STACK_GLOBAL":
             return str(self.operands[1].value)
         return str(self.value).partition(" ")[2] if self.opcode == "GLOBAL" else ""
 
     @property
     def call(self) -> tuple[str, Sequence[Node]]:
-        """The name and the arguments of the function that returns the object, if one does."""
+        """The name and the argument nodes of the function that unpickling would call here.
+
+        It is ``("", ())`` if no call makes this object. Stored classes and functions are
+        recognized by these calls, without running them.
+        """
         if self.opcode != "REDUCE":
             return "", ()
         return self.operands[0].name, self.operands[1].operands
 
     @property
     def items(self) -> list[Node]:
-        """The items of a tuple, list or set, or the keys of a dictionary."""
+        """The nodes of the items of a pickled tuple, list or set, or of a dictionary's keys.
+
+        That includes items that later instructions add. So the bases or fields of a stored
+        class can be read without unpickling it.
+        """
         return self._contents()[:: 2 if self.opcode == "EMPTY_DICT" else 1]
 
     @property
     def entries(self) -> dict[str, Node]:
-        """The contents of a dictionary whose keys are strings."""
+        """The nodes of the values of a pickled dictionary, by its keys, which are strings.
+
+        So the attributes of a stored class can be looked up by name without unpickling it.
+        """
         flat = self._contents()
         return {key.value: each for key, each in zip(flat[::2], flat[1::2], strict=True)}
 
     @property
     def state(self) -> Node | None:
-        """The state that a reduce tuple's setter function gets for this object, or None."""
+        """The node of the state that a pickle gives this object with a setter function.
+
+        That function is the last item of a reduce tuple. For a stored class, the state has its
+        attributes and methods. It is None if no such call has been parsed.
+        """
         setters = (each.operands[0] for each in self.updates if each.opcode == "POP")
         return next((each.call[1][1] for each in setters), None)
 
@@ -80,7 +103,11 @@ class PickleGraph:
         self.progress = self._parse(pickled)
 
     def roots(self) -> list[Node]:
-        """Return what the pickle leaves on the stack. The last one is its value."""
+        """Parse the rest of the pickle, and return the nodes that it leaves on its stack.
+
+        The last one is the object that unpickling would return. Pass them to `write` to rebuild
+        the whole pickle, for example with some classes replaced.
+        """
         for _ in self.progress:
             pass
         return self._stack
@@ -117,6 +144,10 @@ class PickleGraph:
         """Return a pickle with these objects and all that they need, and its buffers.
 
         The objects in `persistent_ids` are left to the unpickler's ``persistent_load``.
+
+        This extracts a part of the parsed pickle, or cuts stored classes out so that others can
+        replace them. The bytes cannot simply be cut, because later objects refer to earlier
+        ones.
         """
         stream, buffers = bytearray(b"\x80\x05"), list[memoryview]()
         memo: dict[Node, bytes] = {}
@@ -150,7 +181,11 @@ class PickleGraph:
 
 
 def _instructions(pickled: bytes) -> Iterator[tuple[pickletools.OpcodeInfo, Node]]:
-    """Yield each instruction but the final STOP, without its operands."""
+    """Yield the opcode and a new `Node` for each instruction of a pickle but the final STOP.
+
+    This is the first step of parsing a pickle without running it. Each node has its
+    instruction's bytes, so that it can be written again; the caller fills in its operands.
+    """
     buffer_count = 0
     for (opcode, value, start), (_, _, end) in pairwise(pickletools.genops(pickled)):
         node = Node(opcode.name, pickled[start:end], value)
@@ -160,6 +195,10 @@ def _instructions(pickled: bytes) -> Iterator[tuple[pickletools.OpcodeInfo, Node
 
 
 def _sets_state(node: Node, target: Node) -> bool:
-    """Return whether an instruction drops the result of ``setter(target, state)``."""
+    """Return whether a pickle instruction ends a call of ``setter(target, state)``.
+
+    A pickle sets an object's state in that way, and then pops the call's result. The parser
+    must attach such a call to `target`, or the state would be missing from the graph.
+    """
     arguments = node.operands[0].call[1] if node.opcode == "POP" else ()
     return len(arguments) == 2 and arguments[0] is target

@@ -67,6 +67,9 @@ def own_classes() -> Iterator[None]:
 class _Reader:
     """Unpickles stored data, and the pickles inside it, with this program's classes.
 
+    A class of a script is pickled by value. Another run would get a copy of it, for which
+    ``isinstance`` and ``==`` are false. So a class of the same name and fields takes its place.
+
     Attributes
     ----------
     misfits
@@ -92,7 +95,12 @@ class _Reader:
         return self._load_without_replaced(unpickler.classes)
 
     def _load_without_replaced(self, classes: StoredClasses) -> object:
-        """Load a pickle after removing the classes that this program has, which is slow."""
+        """Load a pickle after cutting out the stored classes that this program also defines.
+
+        This is the slow fallback if normal loading fails, as when another version of Python has
+        compiled their methods. The program's classes take their place. Raise SerializationError
+        if one of the remaining classes cannot be restored.
+        """
         nodes = classes.nodes()
         found = {key: self.own(key, lambda: classes) for key in nodes}
         own = {key: kind for key, kind in found.items() if kind is not None}
@@ -115,6 +123,9 @@ class _Reader:
         """Return this program's class of the same name and fields as a stored one, or None.
 
         `classes` returns the classes in the pickle, and is called only if `class_id` is new.
+
+        Stored objects then become instances of that class, so that ``isinstance`` and ``==``
+        work. If a class of that name does not fit, the reason is noted for a warning.
         """
         outline = _outlines.get(class_id) or classes().outline(class_id)
         if outline is None:

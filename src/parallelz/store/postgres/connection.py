@@ -36,16 +36,29 @@ T = TypeVar("T")
 
 
 class NoAnswer(psycopg.OperationalError):
-    """The server has not answered in time."""
+    """Raised when the PostgreSQL server has not answered within the connection's timeout.
+
+    The connection is then closed. The store tells this from a connection that the server has
+    dropped, because only after that does it reconnect at once.
+    """
 
 
 class Connection(psycopg.Connection[tuple[Any, ...]]):
-    """A connection that waits for the server for a limited time."""
+    """A connection to PostgreSQL on which each operation ends after at most `timeout_s`.
+
+    Otherwise a server that hangs would block the history for ever. After a timeout, the
+    connection closes and raises `NoAnswer`.
+    """
 
     timeout_s = float(CONNECT_TIMEOUT_S)
 
     def wait(self, gen: PQGen[T], interval: float = 0.1, timeout: float | None = None) -> T:
-        """Wait for an operation of psycopg; close the connection and raise after a timeout."""
+        """Run `gen`, an operation of psycopg, with a time limit, and return its result.
+
+        psycopg calls this whenever it waits for the server, so a server that hangs cannot block
+        the history. After `timeout_s`, or a shorter `timeout`, close the connection and raise
+        `NoAnswer`.
+        """
         limit_s = self.timeout_s if timeout is None else min(timeout, self.timeout_s)
         try:
             return super().wait(_limited(gen, limit_s), interval)
@@ -109,7 +122,11 @@ def connect(conninfo: str) -> Connection:
 
 
 def told(error: BaseException) -> str:
-    """Return the message of the server, libpq or psycopg in one line, without data."""
+    """Return a one-line description of a PostgreSQL error, for messages and logs.
+
+    Of the server's errors, only the main message is used, because the details may quote the
+    data of rows.
+    """
     primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
     text = primary or str(error)
     return " ".join(text.split()) or type(error).__name__

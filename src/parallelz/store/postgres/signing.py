@@ -123,6 +123,8 @@ class Signer:
         Each is the concatenation of what `signed` would give for the single tasks.
 
         Arguments that were stored before keep their signatures, whether these are valid or not.
+
+        They prove later that this user has written the pickles, so that these are safe to open.
         """
         shared = dict(zip(SHARED_COLUMNS, part.whole.shared, strict=True))
         first, stored = number_of(part.task_id), part.whole.signatures

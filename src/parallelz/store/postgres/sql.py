@@ -21,9 +21,10 @@ _ARRAYS = {Kind.TEXT: "text[]", Kind.NUMBER: "numeric[]", Kind.TIME: "float8[]"}
 
 
 def compare(condition: Compare, values: list[object]) -> str:
-    """Return a comparison as an SQL condition, and append its parameters to `values`.
+    """Translate one test of a user's query into PostgreSQL's SQL, for a WHERE clause.
 
-    The condition is never NULL. ``$regex`` is not supported.
+    Its parameters are appended to `values`. The condition is never NULL, so it can be negated
+    even if a value is missing. ``$regex`` is not supported.
     """
     key, name, value = condition
     if is_tag(key):

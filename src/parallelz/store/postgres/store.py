@@ -115,7 +115,10 @@ class _Pruning(Pruning):
 
 
 class PostgresStore(Store):
-    """Tasks in the schema `parallelz` of a PostgreSQL database.
+    """A history of tasks in a PostgreSQL database, which many clusters may share.
+
+    Its tables are in the schema `parallelz`. Other people may write to them, too, so pickles
+    are signed when they are written and checked when they are read.
 
     Parameters
     ----------
@@ -189,7 +192,11 @@ class PostgresStore(Store):
         connection.commit()
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection to the PostgreSQL server, if one is open.
+
+        The store stays usable, because the next call connects again. That is also how it
+        recovers from errors.
+        """
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -248,6 +255,9 @@ class PostgresStore(Store):
         """Delete some of this cluster's oldest tasks if they exceed the limits.
 
         Return 0 if there is nothing more to delete. `Store.cull` has the rules.
+
+        This keeps the history within its configured age, count and size. Tasks of other
+        clusters in the same database are not touched.
         """
         self._pruning.own = f"run IN ({listed(run.number for run in self.runs())})"
         return super().cull(limits, now_s)
@@ -255,7 +265,12 @@ class PostgresStore(Store):
     # -- tasks from before there were signatures -------------------------------------------
 
     def unsigned_counts(self) -> dict[str, int]:
-        """Return how many unsigned tasks each cluster has."""
+        """Return how many stored tasks have pickles without a signature, by cluster name.
+
+        Such pickles, as from earlier releases, are not opened because anybody could have
+        written them. ``ipclusterz adopt``, with which their owner signs them, uses this to see
+        which clusters have any.
+        """
         with self._tables() as tables:
             return dict(tables.execute(_UNSIGNED_COUNTS).fetchall())
 

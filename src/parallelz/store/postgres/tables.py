@@ -88,7 +88,11 @@ _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 
 
 class PostgresTables(Tables):
-    """The tables of a PostgreSQL history; new rows are signed with the user's key.
+    """Reads and writes the history's tables in PostgreSQL, during one transaction.
+
+    The logic that all stores share calls this for what is specific to PostgreSQL. New rows are
+    signed with the user's key, so that pickles of other people are never opened. A *slice* is
+    one row for many tasks of a map.
 
     Attributes
     ----------
@@ -122,12 +126,20 @@ class PostgresTables(Tables):
         self._has_copied = False  # the table `batch` is emptied only by the commit
 
     def execute(self, statement: str, *values: object) -> psycopg.Cursor[Any]:
-        """Run a statement with the values for its question marks; return its cursor."""
+        """Run an SQL statement with `values` for its question marks; return its cursor.
+
+        The marks are converted to psycopg's placeholders, so that the same statements serve
+        SQLite and PostgreSQL.
+        """
         # Not prepared, because the server hashes a list of ids only if it plans with it.
         return self.connection.execute(_query(statement), values, prepare=False, binary=True)
 
     def _stream(self, count: int, statement: str, *values: object) -> Iterator[Row]:
-        """Yield the rows of a query, of which the server sends `count` at a time."""
+        """Yield the rows of an SQL query through a server-side cursor, `count` at a time.
+
+        So a large result is never in memory all at once, and a caller that stops early does not
+        fetch the rest. `values` are the query's parameters.
+        """
         self.execute(f"DECLARE stream CURSOR FOR {statement}", *values)  # until the commit
         while rows := self.execute(f"FETCH {count} FROM stream").fetchall():
             yield from rows
@@ -136,6 +148,9 @@ class PostgresTables(Tables):
         """Yield the rows of this cluster's unfinished tasks that follow the rowid `after`.
 
         Each has the columns that `Tables.pending` describes, and then its signature.
+
+        A restarted controller reads them to run the tasks again. They are fetched a few at a
+        time, because their arguments may be large.
         """
         return self._stream(PENDING_FETCH_COUNT, _PENDING, self.run, after)
 
@@ -146,6 +161,9 @@ class PostgresTables(Tables):
 
         A slice is one row for consecutive tasks of a map. For each, return the number of its
         first task, its number of tasks, its rowid and its status.
+
+        The writer of the history needs them to find the row of a task, for example when that
+        task ends.
         """
         return self._cursor.execute(_NEAR, [storable(client), first, last]).fetchall()
 
@@ -177,7 +195,11 @@ class PostgresTables(Tables):
         return row
 
     def put_parts(self, parts: Sequence[SliceRow]) -> None:
-        """Sign and insert rows that each hold consecutive tasks of a map."""
+        """Sign and insert rows that each hold consecutive tasks of a map.
+
+        One row for many tasks is much cheaper to write than a row for each. The signatures
+        prove later that this user has written the pickles, so that they are safe to open.
+        """
         if not parts:
             return
         rows: list[Row] = []
@@ -188,7 +210,12 @@ class PostgresTables(Tables):
         self._copy(_COPY_PARTS, _PART_TYPES, self._mended(rows))
 
     def put_tasks(self, rows: Sequence[Row]) -> None:
-        """Sign and insert one row per task; a known pending task only gets its outcome."""
+        """Sign and insert one row per task; a known pending task only gets its outcome.
+
+        The signatures prove later that this user has written the pickles. All rows go to the
+        server in one COPY, which is faster than single statements. A task that has already
+        ended stays as it is.
+        """
         if self._has_copied:
             self._cursor.execute(b"TRUNCATE batch")
         self._has_copied = True
@@ -200,7 +227,12 @@ class PostgresTables(Tables):
         self.put_count += len(rows)
 
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
-        """Run an SQL statement once for each row, with that row as its parameters."""
+        """Run an SQL statement once for each row, with that row as its parameters.
+
+        It writes batches of records, such as engines or functions, in one call. The statement
+        has ``?`` for its parameters. If `mends` is set, characters that PostgreSQL refuses are
+        replaced first.
+        """
         if rows:
             self._cursor.executemany(_query(statement), self._mended(rows))
 
@@ -214,7 +246,12 @@ class PostgresTables(Tables):
         super().put_values(rows)
 
     def lock_values(self) -> bool:
-        """Lock the table `shared_values`; return False if another cluster is adding to it."""
+        """Try to lock the values that tasks share, before the unused ones are deleted.
+
+        Return False if another cluster is adding to that table, `shared_values`: its new values
+        would look unused, because its tasks are not stored yet. The lock ends with the
+        transaction.
+        """
         return bool(self.number(f"SELECT pg_try_advisory_xact_lock({_VALUES_LOCK})"))
 
     def _copy(self, statement: bytes, types: Sequence[str], rows: Iterable[Row]) -> None:
@@ -224,7 +261,12 @@ class PostgresTables(Tables):
                 copy.write_row(row)
 
     def _mended(self, rows: Sequence[Row]) -> Sequence[Row]:
-        """Return rows that can be stored: one per key, without invalid characters."""
+        """Return the rows without the characters that PostgreSQL refuses, if `mends` is set.
+
+        That is the second attempt after a write has failed, for example on a NUL in a task's
+        output. Replacing may make keys (the first column) equal, so only the first row of each
+        key is kept.
+        """
         if not self.mends:
             return rows
         mended: dict[object, Row] = {}
@@ -236,14 +278,19 @@ class PostgresTables(Tables):
     # -- finding ---------------------------------------------------------------------------
 
     def compare(self, condition: Compare, values: list[object]) -> str:
-        """Return a comparison as an SQL condition, and append its parameters to `values`.
+        """Translate one test of a user's query into PostgreSQL's SQL, for a WHERE clause.
 
-        The condition is never NULL. ``$regex`` is not supported.
+        Its parameters are appended to `values`. The condition is never NULL, so it can be
+        negated even if a value is missing. ``$regex`` is not supported.
         """
         return sql.compare(condition, values)
 
     def ordering(self, direction: str) -> str:
-        """Return the ORDER BY term for "ASC" or "DESC" in which NULL counts as smallest."""
+        """Return the ORDER BY term for "ASC" or "DESC" in which NULL counts as smallest.
+
+        By default, PostgreSQL sorts NULL as the largest value. With this term, a query returns
+        tasks in the same order as in SQLite.
+        """
         return "DESC NULLS LAST" if direction == "DESC" else "ASC NULLS FIRST"
 
     def select(
@@ -270,7 +317,11 @@ class PostgresTables(Tables):
         return [legible(record) for record in records]
 
     def delete(self, condition: Condition) -> int:
-        """Delete the matching tasks, and return how many there were."""
+        """Delete the tasks that match a parsed query from the history; return how many.
+
+        PostgreSQL lacks Python's regular expressions, so a query with ``$regex`` is first
+        turned into a list of task ids.
+        """
         return super().delete(self._without_regex(condition, (), None, "TRUE"))
 
     def _without_regex(
@@ -320,5 +371,9 @@ def _query(statement: str) -> bytes:
 
 
 def storable(text: str) -> str:
-    """Replace the characters that PostgreSQL cannot store."""
+    """Return `text` with U+FFFD for each NUL or surrogate, which PostgreSQL cannot store.
+
+    Otherwise one such character, as in a task's output or a directory's name, would make the
+    whole write fail.
+    """
     return _UNSTORABLE.sub("\ufffd", text)
