@@ -75,7 +75,11 @@ class Listener:
         return None
 
     def receive(self) -> Iterator[tuple[bytes, ReadPiece]]:
-        """Yield the requests for data that have arrived, each with its reply address."""
+        """Yield the requests for pieces of large values that other hosts have sent.
+
+        Each comes with its sender's routing id, which `send` needs for the answer. This does
+        not wait, and drops messages that cannot be decoded.
+        """
         self.router.broken_fds()  # this also limits the number of strangers
         for arrival in self.router.receive(ARRIVALS_MAX):
             with contextlib.suppress(*DECODE_ERRORS):
@@ -119,7 +123,11 @@ class Source:
         self.has_answered = False
 
     def has_news(self) -> bool:
-        """Return whether an answer has arrived."""
+        """Return whether a requested piece of a value has arrived from the other host.
+
+        Check this before you wait on `fd`, because ZeroMQ does not signal messages that are
+        already queued.
+        """
         return has_arrivals(self._socket)
 
     def send(self, question: ReadPiece) -> None:
@@ -128,7 +136,11 @@ class Source:
             self._socket.send(encode(question), NO_WAIT)
 
     def receive(self) -> list[Piece]:
-        """Return the answers that have arrived."""
+        """Return the pieces of large values that the other host has sent, without waiting.
+
+        They answer the requests made with `send`. This also records when that host was last
+        heard, so that a download can give up on a silent one.
+        """
         pieces: list[Piece] = []
         for _ in range(ARRIVALS_MAX):
             if not self.has_news():
@@ -139,12 +151,20 @@ class Source:
         return pieces
 
     def close(self) -> None:
-        """Close the connection."""
+        """Disconnect from the other host, and drop the requests that are still unsent.
+
+        A download does not keep a connection that is idle or has stopped answering. To fetch
+        from that host again, create another `Source`.
+        """
         self._socket.close(0)
 
 
 def _address_of(interface: str) -> str:
-    """Return the address of a network interface, or the text itself if it names none."""
+    """Return the IP address of a network interface such as ``eth0``, preferring IPv4.
+
+    Users may give a name or an address for where a host serves its large values. So a string
+    that names no interface is returned unchanged.
+    """
     import psutil  # slow to import
 
     found = psutil.net_if_addrs().get(interface, [])
@@ -153,7 +173,11 @@ def _address_of(interface: str) -> str:
 
 
 def _own_address(url: str) -> str:
-    """Return the address from which this host reaches a URL; "" through a tunnel."""
+    """Return the IP address from which this host reaches the controller at `url`.
+
+    Other hosts can probably reach that address too, so large values are served there. Return ""
+    if there is no route, or if the connection is local, as through a tunnel.
+    """
     if not url.startswith("tcp://"):
         return ""
     try:

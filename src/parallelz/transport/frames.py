@@ -35,7 +35,11 @@ _MORE = int(zmq.SNDMORE)
 
 
 def has_arrivals(socket: zmq.Socket[bytes]) -> bool:
-    """Whether a message can be received at once. Cheaper than a failed `recv`."""
+    """Return whether a message is waiting on a ZeroMQ socket, without receiving it.
+
+    Loops that empty a socket use this to know when to stop, because it is cheaper than a failed
+    `recv`.
+    """
     return bool(int(socket.getsockopt(zmq.EVENTS)) & _POLLIN)
 
 
@@ -81,7 +85,12 @@ def allow_sending_at_exit() -> None:
 
 
 def send_frames(socket: zmq.Socket[bytes], frames: Sequence[WireFrame], flags: int = 0) -> None:
-    """Send one message, without copying large buffers."""
+    """Send `frames` as one multipart ZeroMQ message, without copying large buffers.
+
+    A very large frame is cut into pieces, so that heartbeats can pass between them;
+    `receive_frames` puts them together. `flags` are those of ZeroMQ's `send`, such as
+    `NO_WAIT`.
+    """
     last = len(frames) - 1
     for place, frame in enumerate(frames):
         part_flags = flags | _MORE if place < last else flags

@@ -22,7 +22,11 @@ SPIN_SPAN_S = 0.1  # over which that is averaged
 
 
 def open_router(secrets: ClusterSecrets) -> MessageRouter:
-    """Listen at the addresses of a controller.
+    """Listen at a controller's addresses; return the object that talks to its peers.
+
+    `secrets` has the addresses and keys. The result is a `HostRouter` if peers on this host can
+    use a plain Unix socket, which is faster. Otherwise it is a `Router`, which uses only
+    ZeroMQ.
 
     Raises
     ------
@@ -77,7 +81,11 @@ class HostRouter:
             raise
 
     def receive(self, count_max: int) -> Iterable[Arrival]:
-        """Yield what has arrived, at most `count_max`, without waiting."""
+        """Yield the messages that peers have sent to the controller, without waiting.
+
+        The limit `count_max` lets the controller's loop get to its other work under load. Unix
+        sockets and ZeroMQ each get half of it if both are in use, so that neither starves.
+        """
         if not self._is_zmq_used:
             return self._unix.read_lone() or self._receive_unix(count_max)
         # Each kind has half of the turn and is first every other time, so that none starves.
@@ -107,17 +115,23 @@ class HostRouter:
         return Line(-1 if line is None else line.number, "")
 
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
-        """Send to a peer without waiting; return whether its connection still exists."""
+        """Send a message from the controller to a peer, by Unix socket or ZeroMQ.
+
+        `routing_id` names the peer's connection, and comes with each message from it. This
+        never waits, so a slow peer cannot stall the controller. Return whether the connection
+        still exists.
+        """
         line = self._unix.by_id.get(routing_id)
         if line is not None:
             return self._unix.send(line, frames)
         return self._is_zmq_used and self._zmq.send(routing_id, frames)
 
     def has_arrivals(self) -> bool:
-        """Whether more could be received at once.
+        """Return whether more messages from peers could be received without waiting.
 
-        While messages arrive singly, this avoids a system call, which takes as long as the
-        start of the next turn.
+        If not, the controller sends its queued messages at once instead of collecting more.
+        While messages arrive singly, this skips the system call that would look for new ones,
+        because it takes as long as starting the next turn of the controller's loop.
         """
         plain = self._unix
         if plain.arrived or plain.ready:
@@ -136,7 +150,11 @@ class HostRouter:
         return self._unix.is_streaming()
 
     def broken_fds(self) -> list[int]:
-        """Return the ids (`Line.fd`) of the connections that broke since the last call."""
+        """Return the ids (`Line.fd`) of the connections that broke since the last call.
+
+        That is how the controller learns that an engine or a client may be gone. A Unix
+        connection is reported only after its last messages have been received.
+        """
         broken: list[int] = []
         if self._unix.broken and not self._unix.arrived:  # first their last messages
             broken, self._unix.broken = self._unix.broken, []
@@ -153,7 +171,11 @@ class HostRouter:
             self._zmq.admit(line)
 
     def watch(self, waker: Waker) -> None:
-        """Make `poll` return when `waker` is woken, too."""
+        """Make `poll` also return when another thread or a signal handler wakes `waker`.
+
+        Otherwise the controller would notice a request to stop only at its next message or
+        timer.
+        """
         self._waker = waker
         self._epoll.register(waker.fileno(), READABLE)
 

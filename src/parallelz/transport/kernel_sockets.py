@@ -52,16 +52,28 @@ class KernelSockets:
         self.iopub, self.stdin = self._sockets["iopub"], self._sockets["stdin"]
 
     def stream(self, name: str) -> ZMQStream:
-        """Return a stream that receives in the event loop of this thread."""
+        """Wrap the socket of a Jupyter channel, such as ``"shell"``, in a `ZMQStream`.
+
+        The kernel gets its requests through the stream's callbacks, which run in the event loop
+        of the calling thread.
+        """
         return ZMQStream(self._sockets[name])
 
     def echo_heartbeats(self) -> None:
-        """Show frontends that the kernel lives, in the event loop of this thread."""
+        """Start sending each heartbeat of a Jupyter frontend straight back to it.
+
+        A frontend that gets no echo takes the kernel for dead. The echoes are sent by the event
+        loop of the calling thread, so that loop must keep running.
+        """
         stream = self.stream("hb")
         stream.on_recv(stream.send_multipart)
 
     def connection_info(self, key: str) -> dict[str, object]:
-        """Return the content of the connection file; `key` signs all messages."""
+        """Return the content of the file with which Jupyter frontends find this kernel.
+
+        It has the transport, the address and the port of each socket. `key` is the secret with
+        which the kernel and its frontends sign all messages.
+        """
         ports = {f"{name}_port": number for name, number in self._ports.items()}
         return {
             **ports,

@@ -111,12 +111,20 @@ class LinkEnd(ABC, Generic[M]):
 
     @abstractmethod
     def _send(self, frames: Sequence[WireFrame]) -> None:
-        """Send frames now, or as soon as there is a connection again."""
+        """Send an encoded envelope to the controller; a subclass supplies the I/O.
+
+        Without a connection, the frames may be delayed or lost, because the link sends
+        unacknowledged envelopes again. Tests implement this with a simulated connection.
+        """
 
     # -- sending ---------------------------------------------------------------------------
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Add a message to the next envelope. Does no I/O."""
+        """Queue a message for the controller, with the large data in `buffers`.
+
+        This does no I/O. `flush` sends all queued messages together as one numbered *envelope*,
+        which is cheaper than sending each alone.
+        """
         self.sender.put(message, buffers)
 
     def flush(self) -> None:
@@ -134,7 +142,11 @@ class LinkEnd(ABC, Generic[M]):
 
     @property
     def acknowledged_count(self) -> int:
-        """Number of the last envelope that the controller has acknowledged."""
+        """How many envelopes (batches of messages) the controller has acknowledged in all.
+
+        Those never have to be sent again, so an engine may forget the results in them. Unlike
+        the numbers of envelopes, this count continues when the controller is replaced.
+        """
         return self.sender.acknowledged_count
 
     def greet(self) -> None:
@@ -253,20 +265,33 @@ class LinkEnd(ABC, Generic[M]):
         return self._ack_by_s
 
     def send_ack(self) -> None:
-        """Send the acknowledgement now, instead of with the next message or a little later."""
+        """Tell the controller at once which of its messages this peer has dealt with.
+
+        The controller keeps them until then, in case it must send them again. Usually the
+        acknowledgement travels with the next message, or a little later. If none is owed, this
+        does nothing.
+        """
         self._ack_by_s = 0.0
         if self.welcome is not None and self.receiver.unsent_ack_count:
             self._send([pack(0, self.receiver.take_ack(), [])])
 
     def line_connected(self) -> None:
-        """Handle a new connection. For the first one, hello was queued before it existed."""
+        """Note that the socket has connected to the controller; after a break, say hello.
+
+        The controller's answer tells the link which messages were lost and must be sent again.
+        For the first connection, the hello was queued before it existed.
+        """
         self.is_connected = True
         self._connections_count += 1
         if self._connections_count > 1:
             self.greet()
 
     def line_disconnected(self) -> None:
-        """Handle a broken connection. Messages that it had delivered may still be unread."""
+        """Note that the connection to the controller has broken, and stop sending.
+
+        Outgoing messages are held back until the controller has answered another hello.
+        Messages that the connection had delivered may still be unread.
+        """
         self.is_connected = False
         self.welcome = None
 

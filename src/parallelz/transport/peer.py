@@ -143,7 +143,11 @@ class PeerLink(LinkEnd[M]):
 
 
 class PeerPoller:
-    """Waits until any of several links, wakers and descriptors is ready."""
+    """Lets a thread sleep until a link to the controller, a waker or a descriptor is ready.
+
+    A link gets another socket when it reconnects, which a plain poller would miss. This one
+    follows such changes, and handles both Unix sockets and ZeroMQ.
+    """
 
     def __init__(self, *sources: PeerLink[Any] | Waker | int) -> None:
 
@@ -192,7 +196,11 @@ class PeerPoller:
         return left
 
     def _follow(self, link: PeerLink[Any], known: Sequence[object]) -> None:
-        """Poll the new connection of a link instead of the previous one."""
+        """Register a link's current sockets with the poller, in place of those in `known`.
+
+        A link closes its socket when the connection breaks, and opens another. Without this,
+        the poller would never see its messages again.
+        """
         for pollable in known:
             if self._sources.get(pollable) is link:  # otherwise another link has its number now
                 self._poller.unregister(pollable)

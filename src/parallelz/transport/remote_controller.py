@@ -69,7 +69,10 @@ class Lines:
         self._unread = b""
 
     def fileno(self) -> int:
-        """Return the file descriptor to poll."""
+        """Return the pipe's file descriptor, so that `select` accepts this object.
+
+        Once it is readable, `receive` does not block.
+        """
         return self.fd
 
     def receive(self) -> list[bytes] | None:

@@ -41,7 +41,12 @@ USUAL_HEARTBEAT = Heartbeat()
 
 
 class ClusterSecrets(msgspec.Struct):
-    """Everything that a controller needs to authenticate its peers."""
+    """The addresses, keys and tokens with which a controller listens and checks its peers.
+
+    They are created before the controller starts, so that engines and clients can start at the
+    same time. `infos` has the content of each role's connection file; a peer gets only that of
+    its own role.
+    """
 
     cluster_id: str
     # That for its own host comes first, because CURVE applies from the first port on.
@@ -51,12 +56,20 @@ class ClusterSecrets(msgspec.Struct):
 
     @property
     def heartbeat(self) -> Heartbeat:
-        """The heartbeat period and timeout, which are the same for all roles."""
+        """How often the cluster's connections are checked, and when a silent one is dead.
+
+        The controller uses this period and timeout to notice frozen or unreachable peers. They
+        are the same for all roles.
+        """
         return next((info.heartbeat for info in self.infos.values()), Heartbeat())
 
     @property
     def has_plain_socket(self) -> bool:
-        """Whether the controller listens on a Unix socket, too."""
+        """Whether the controller listens on a plain Unix socket, in addition to ZeroMQ.
+
+        Peers on its own host then use that socket, which is faster because it avoids ZeroMQ's
+        threads.
+        """
         return any(info.has_plain_socket for info in self.infos.values())
 
 
@@ -151,20 +164,33 @@ def _drawn(cluster_id: str, runtime_dir: Path, network: NetworkOptions) -> Clust
 
 
 def runtime_dir_of(cluster: ClusterSecrets) -> Path:
-    """Return the private directory of a cluster, which has its socket file if there is one."""
+    """Return the private directory that a cluster has on its controller's host.
+
+    It holds the controller's socket file, if there is one, and gives the directory in shared
+    memory its name. A controller that reuses these secrets must use the same directory, so that
+    peers find it.
+    """
     if not cluster.bind_urls[0].startswith("ipc://"):
         return Path(cluster.infos["client"].runtime_dir)
     return Path(cluster.bind_urls[0].removeprefix("ipc://")).parent
 
 
 def remove_runtime_dir(runtime_dir: Path) -> None:
-    """Remove the directories for the socket and the shared memory of a cluster."""
+    """Delete the directory with a cluster's socket files, and its shared memory.
+
+    Call this when the cluster has ended, because files in shared memory take up RAM until they
+    are deleted. Errors are ignored.
+    """
     for path in (runtime_dir, settings.shared_memory_dir(runtime_dir)):
         shutil.rmtree(path, ignore_errors=True)
 
 
 def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> None:
-    """Write the connection files of a cluster, each atomically and privately."""
+    """Write a cluster's connection files for clients, engines and the controller.
+
+    Each process reads the file of its role in `profile_dir` to get the addresses and keys. The
+    files are written atomically, and only this user can read them.
+    """
     contents: dict[settings.ConnectionRole, bytes] = {
         "client": cluster.infos["client"].encode(),
         "engine": cluster.infos["engine"].encode(),
@@ -177,7 +203,10 @@ def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> None:
 
 
 def write_private(path: Path, content: bytes, *, may_replace: bool = True) -> None:
-    """Write a private file atomically.
+    """Write a file that only this user can read, such as one with a cluster's keys.
+
+    The content is written under a temporary name first, so that no reader ever sees an
+    incomplete file.
 
     Raises
     ------
@@ -219,7 +248,10 @@ def _link(file: Path, name: Path) -> bool:
 
 
 def read_secrets(profile_dir: Path, cluster_id: str) -> ClusterSecrets:
-    """Read the secrets that `write_secrets` wrote.
+    """Read a cluster's addresses, keys and tokens from the controller's file in a profile.
+
+    `write_secrets` wrote that file. A controller reads it when it starts, so that it accepts
+    the peers that have the matching connection files.
 
     Raises
     ------
@@ -245,7 +277,10 @@ def read_secrets_file(path: Path) -> ClusterSecrets:
 
 
 def read_connection_file(path: Path, role: Literal["client", "engine"]) -> ConnectionInfo:
-    """Read a connection file from any path.
+    """Return the controller's addresses and the keys from the connection file at `path`.
+
+    A client or an engine needs them to join the cluster. `role` says which of the two is
+    reading, because each has its own file.
 
     Raises
     ------
@@ -265,7 +300,11 @@ def read_connection_file(path: Path, role: Literal["client", "engine"]) -> Conne
 
 
 def check_role(info: ConnectionInfo, role: Literal["client", "engine"]) -> None:
-    """Raise ConnectionFileError if the connection info is for another role."""
+    """Raise ConnectionFileError if a connection file's content is not meant for `role`.
+
+    Clients and engines have separate files with different keys, which users can mix up. The
+    message says which file to use.
+    """
     if info.role != role:
         raise ConnectionFileError(
             f"this connection file is for {info.role}s; the one for {role}s lies beside it,"

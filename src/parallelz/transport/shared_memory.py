@@ -61,7 +61,12 @@ NEWBORN_S = 60.0
 
 
 def make_directory(path: Path) -> bool:
-    """Create the directory of a cluster; return whether it can have shared memory."""
+    """Create a private directory for a cluster's large data; return whether it is usable.
+
+    It may exist already. The result is False if it cannot be created, is open to others, or
+    this system does not map such files. Without a directory in shared memory, large data is
+    sent over sockets.
+    """
     if not MAPS_FILES:
         return False
     try:
@@ -73,12 +78,20 @@ def make_directory(path: Path) -> bool:
 
 
 def is_usable(path: Path) -> bool:
-    """Return whether a directory belongs to this user, and nobody else can enter it."""
+    """Return whether a directory is this user's, writable, and closed to everybody else.
+
+    Anybody can create names in ``/dev/shm`` or ``/tmp``. So a directory there must pass this
+    check before a cluster's data is put into it, or before it is deleted as a leftover.
+    """
     return is_private(path) and os.access(path, os.W_OK)
 
 
 def directory_for(info: ConnectionInfo) -> Path | None:
-    """Return where this process shares memory with a cluster, or None if it does not."""
+    """Return the directory through which this process shares memory with a cluster.
+
+    Return None if the cluster has none, its controller is on another host, or the directory is
+    not private to this user. Large data then travels over sockets.
+    """
     if not info.shared_memory or info.host_id != host_id():
         return None
     path = Path(info.shared_memory)
@@ -135,7 +148,11 @@ class Leases:
         )
 
     def close(self) -> None:
-        """Release the spare file descriptor; other files close when their buffers are gone."""
+        """Release the file descriptor that was reserved for opening shared memory.
+
+        The reserve lets a process read a buffer even at its limit of open files. Buffers that
+        were handed out stay valid, and their files close when they are gone.
+        """
         self._spare.release()
 
     def take(self, ref: SharedRef) -> Buffer:
@@ -147,7 +164,11 @@ class Leases:
         return self.hold(ref, wait=True)
 
     def hold(self, ref: SharedRef, *, wait: bool = False) -> Buffer:
-        """Return a buffer to be forwarded; its bytes stay while that object lives.
+        """Return the buffer in shared memory that `ref` names, and keep it from being reused.
+
+        Its bytes stay while the returned object lives, so the controller can forward it to
+        another process. If they are gone already, reading the buffer raises an error. `wait`
+        says whether to wait for a lock that another process holds briefly.
 
         Raises
         ------
@@ -239,7 +260,11 @@ def _names_in(directory: Path) -> list[str]:
 
 @contextlib.contextmanager
 def _locked(path: Path, *, is_file: bool = False) -> Iterator[bool]:
-    """Try to lock a directory or file for the block; yield whether that succeeded."""
+    """Try to lock a directory or file for the block; yield whether that succeeded.
+
+    Processes hold a lock on the shared memory that they own or read, and lose it when they die.
+    So success means that nobody uses `path`, and it may be deleted. This never waits.
+    """
     try:
         fd = os.open(path, os.O_RDONLY) if is_file else open_directory(path)
     except OSError:  # as above
@@ -261,7 +286,11 @@ def _remove_unread(arena: Path) -> None:
 
 
 def _remove_old(directory: Path) -> None:
-    """Remove the directories of clusters whose processes were all killed."""
+    """Free the shared memory left by earlier clusters whose processes were all killed.
+
+    Their directories lie beside `directory`, which is this cluster's and stays. One is deleted
+    only if it is this user's, unlocked, and older than `NEWBORN_S`.
+    """
     prefix = directory.name.partition("-")[0]
     for path in directory.parent.glob(f"{prefix}-*"):
         if path == directory or not is_usable(path):

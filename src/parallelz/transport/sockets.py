@@ -45,15 +45,19 @@ def context() -> zmq.Context[zmq.Socket[bytes]]:
 
 
 def new_socket(kind: int) -> zmq.Socket[bytes]:
-    """Return a new socket in the context of this process."""
+    """Return a ZeroMQ socket of this `kind`, such as `zmq.DEALER`, in the process's context.
+
+    A lock keeps `term_unused_context` in another thread from ending the context meanwhile.
+    """
     with _context_locks.setdefault(os.getpid(), threading.RLock()):
         return context().socket(kind)
 
 
 def term_unused_context() -> None:
-    """End the threads of libzmq if this process has no open socket.
+    """End the background threads of libzmq if this process has no open ZeroMQ socket.
 
-    The next socket starts them again.
+    So the user's program is not left with those threads after its last client has closed. The
+    next socket starts them again.
     """
     with _context_locks.setdefault(pid := os.getpid(), threading.RLock()):
         sockets = getattr(_contexts.get(pid), "_sockets", None)  # pyzmq has no public list
@@ -62,19 +66,30 @@ def term_unused_context() -> None:
 
 
 def term_context() -> None:
-    """Terminate this process's zmq context. All of its sockets must be closed."""
+    """Shut down this process's ZeroMQ context and its threads, if it has one.
+
+    Engines call this before they exit, so that their last messages can still leave. All sockets
+    must be closed first, or this blocks.
+    """
     ended = _contexts.pop(os.getpid(), None)
     if ended is not None:
         ended.term()
 
 
 def new_session_id() -> SessionId:
-    """Return a new random session id."""
+    """Return a random id of 16 hex digits, by which the controller can know a peer.
+
+    The peer sends it in each hello, so that the controller recognizes it after a reconnection.
+    """
     return SessionId(secrets.token_hex(8))
 
 
 def new_client_id() -> SessionId:
-    """Return a new session id for a client of this program."""
+    """Return a random id by which the controller will know a client of this program.
+
+    The ids of all clients of one program, including those created in its tasks, begin with the
+    same prefix. By that, engines recognize which tasks come from the same program.
+    """
     own = secrets.token_hex(8)[PROGRAM_LENGTH:]
     return SessionId(program_of(_program_clients[0]) + own)
 
@@ -82,7 +97,9 @@ def new_client_id() -> SessionId:
 def belong_to(session_id: SessionId) -> None:
     """Make the clients that this process creates count as part of another client's program.
 
-    `session_id` is the id of that other client.
+    `session_id` is the id of that other client. An engine calls this for the client whose task
+    it runs. A ``Client()`` in the task then gets an id with the same prefix, so engines treat
+    its tasks as those of the same user script.
     """
     _program_clients[:] = [session_id]
 
@@ -97,19 +114,32 @@ def process_secret() -> str:
 
 
 def host_id() -> str:
-    """Return an id that processes share if they share a kernel and its process ids."""
+    """Return an id of this host, by which processes tell whether they run on the same one.
+
+    Processes have the same id if they share a kernel and its process ids. Only then do they use
+    the controller's socket file and shared memory instead of TCP.
+    """
     return kernel_id()
 
 
 def is_this_host(other_id: str) -> bool:
-    """Return whether a `host_id` in a file is that of this host."""
+    """Return whether `other_id`, a `host_id` that was read from a file, means this host.
+
+    A peer uses the controller's socket file instead of TCP only if so. The formats of earlier
+    releases, which began with the host name, are accepted too.
+    """
     # In earlier releases, it began with the host name, or was only that.
     name, _, rest = other_id.partition("/")
     return other_id == host_id() or (name == socket.gethostname() and rest in ("", host_id()))
 
 
 class MPIWorld(msgspec.Struct):
-    """The MPI program of which this process is a rank, if it is an engine; see `PeerInfo`."""
+    """An engine's place in the MPI program that started it, which it tells the controller.
+
+    `program` is a random id that all ranks share, `rank` is this engine's number, and `size` is
+    the number of ranks. `output_prefix` is the path of this rank's output files, without their
+    endings. See `PeerInfo`.
+    """
 
     program: str = ""
     rank: int = 0
@@ -157,7 +187,11 @@ class Waker:
         self._awake = False
 
     def fileno(self) -> int:
-        """Return the file descriptor to poll."""
+        """Return the file descriptor that becomes readable when `wake` is called.
+
+        A thread polls it together with its sockets, so that other threads can interrupt its
+        wait.
+        """
         return self._receiver.fileno()
 
     def wake(self) -> None:
@@ -175,6 +209,9 @@ class Waker:
         self._awake = False
 
     def close(self) -> None:
-        """Close both ends."""
+        """Close the socket pair that carries the wake-ups, once no thread polls it any more.
+
+        A late call of `wake` from another thread is harmless, and does nothing.
+        """
         self._receiver.close()
         self._sender.close()

@@ -35,7 +35,10 @@ class Strangers:
         self._check_s = 0.0
 
     def __bool__(self) -> bool:
-        """Return whether any connection has not authenticated yet."""
+        """Return whether any open connection has not authenticated yet.
+
+        Usually there is none, and the controller can skip measuring their memory.
+        """
         return bool(self._heard_bytes)
 
     def add(self, fd: int) -> None:
@@ -46,7 +49,11 @@ class Strangers:
         self._heard_bytes[fd] = 0
 
     def remove(self, fd: int) -> None:
-        """Remove a connection that is closed, or whose peer has been let in."""
+        """Stop watching the connection `fd`, because it has closed or has authenticated.
+
+        It then does not count towards the limits for unauthenticated connections, and is never
+        closed because of them. An unknown `fd` is ignored.
+        """
         self._heard_bytes.pop(fd, None)
 
     def heard(self, fd: int) -> None:
@@ -58,12 +65,21 @@ class Strangers:
             self._heard_bytes[fd] = received_bytes(fd)
 
     def limit_count(self) -> None:
-        """Close the oldest connections if there are too many."""
+        """Close the oldest unauthenticated connections while more than `COUNT_MAX` are open.
+
+        Each takes memory, so a flood of them could exhaust the controller. A real peer
+        authenticates within milliseconds, and reconnects if it was closed.
+        """
         while len(self._heard_bytes) > COUNT_MAX:
             self._close(next(iter(self._heard_bytes)))
 
     def limit_bytes(self, now_s: float) -> None:
-        """Close the connections with the largest incomplete messages if all take too much."""
+        """Close unauthenticated connections while their incomplete messages exceed a limit.
+
+        Otherwise a peer that never ends its message could fill the controller's memory. The
+        largest go first, until the sum is within `BYTES_MAX`. The time `now_s` limits this
+        check to one per `CHECK_PERIOD_S`.
+        """
         if now_s < self._check_s:
             return
         self._check_s = now_s + CHECK_PERIOD_S

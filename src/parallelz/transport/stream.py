@@ -46,21 +46,28 @@ _HEADER_BYTES, _pack_header, _unpack_header = HEADER.size, HEADER.pack, HEADER.u
 
 
 def header_of(frames: Sequence[WireFrame]) -> bytes:
-    """Return the header that precedes the frames of a message."""
+    """Return the bytes that precede a message on a Unix socket: its frames' count and sizes.
+
+    The socket is a plain stream of bytes, so the reader needs them to find where each frame
+    ends.
+    """
     count = len(frames) - 1
     sizes = struct.pack(f"<{count}Q", *map(size_of, frames[1:]))
     return HEADER.pack(size_of(frames[0]), count) + sizes
 
 
 class MessageReader:
-    """Collects the bytes of one connection until a message is complete.
+    """Reassembles whole messages from the bytes that arrive on one Unix socket.
+
+    A read may end in the middle of a message, or contain several. Pass each to `feed`, which
+    keeps the incomplete rest for the next call.
 
     Attributes
     ----------
     bytes_max
         Size of the largest message that is accepted; None: no limit.
     is_between
-        Whether no message is incomplete.
+        Whether the bytes so far end exactly at the end of a message.
     """
 
     def __init__(self, bytes_max: int | None = None) -> None:
@@ -75,13 +82,21 @@ class MessageReader:
 
     @property
     def gap(self) -> memoryview | None:
-        """The memory into which the rest of a large frame can be received directly, or None."""
+        """The unfilled end of the large frame that is arriving, or None if little is missing.
+
+        The socket can receive straight into this memory, which saves a copy. Report the number
+        of bytes with `fill`.
+        """
         if self._block is None or len(self._block) - self._filled < READ_BYTES:
             return None
         return self._block[self._filled :]
 
     def fill(self, count: int) -> list[WireMessage]:
-        """Consume `count` bytes that were written to `gap`; return the complete messages."""
+        """Record that `count` bytes were received into `gap`; return the completed messages.
+
+        `gap` is the unfilled end of a large frame. Receiving straight into it saves the copy
+        that `feed` would make.
+        """
         self._filled += count
         return self.feed(memoryview(b""))
 
@@ -131,7 +146,11 @@ class MessageReader:
         return messages
 
     def _fill_frames(self, data: memoryview) -> int:
-        """Copy data into the missing frames; return how much of it belonged to them."""
+        """Copy received bytes into the current message's frames; return how many were used.
+
+        The remaining bytes belong to the next message. Each frame gets its own memory. If there
+        is none, a placeholder replaces the frame; for the first frame, this raises MemoryError.
+        """
         start = 0
         while self._sizes:
             size = self._sizes[-1]
@@ -158,7 +177,11 @@ class MessageReader:
 
 
 def _memory_for(nbytes: int) -> memoryview:
-    """Return `nbytes` of writable memory, or an empty view if there is not that much."""
+    """Allocate `nbytes` for an incoming frame; return an empty view if memory is short.
+
+    The reader can then skip a buffer that is too large and mark it as missing, instead of
+    losing the whole connection.
+    """
     try:
         return new_block(nbytes)
     except (OSError, MemoryError):
@@ -206,7 +229,11 @@ class Stream:
         self.unsent: deque[memoryview] = deque()
 
     def peer(self) -> tuple[int, str]:
-        """Return the process id and the user id of the process at the other end."""
+        """Return the process id and the user id of the process at the other end.
+
+        The controller refuses other users by this. Both ends use the process id to notice that
+        the other process is frozen.
+        """
         return peer_of(self._socket)
 
     def receive(self) -> list[WireMessage]:
@@ -241,7 +268,11 @@ class Stream:
             raise ConnectionAbortedError(str(error)) from error
 
     def _fill(self, gap: memoryview) -> list[WireMessage]:
-        """Receive the rest of a large frame, as far as it has arrived."""
+        """Receive into `gap`, the unfilled end of a large frame; return completed messages.
+
+        Reading straight into the frame's memory saves a copy. This stops after `READS_MAX`
+        reads, so that other connections get their turn.
+        """
         reader = self.reader
         for _ in range(READS_MAX):
             count = self._socket.recv_into(gap)
@@ -286,14 +317,21 @@ class Stream:
         return True
 
     def append(self, frames: Sequence[WireFrame]) -> None:
-        """Queue a message for sending, without a copy."""
+        """Add a message and its header to the unsent bytes, without copying or sending it.
+
+        It then goes out after the earlier messages, when `send_rest` finds room in the socket.
+        """
         self.unsent.append(memoryview(header_of(frames)))
         for frame in frames:
             pieces: Sequence[Frame] = frame.pieces if isinstance(frame, Pieces) else [frame]
             self.unsent.extend(memoryview(each).cast("B") for each in pieces if size_of(each))
 
     def send_rest(self) -> bool:
-        """Send as much as the kernel accepts now; return whether nothing is left."""
+        """Send queued bytes as far as the socket accepts them; return whether all are sent.
+
+        This continues a `send` that found the socket full. It never blocks, so call it again
+        when the socket is writable.
+        """
         unsent = self.unsent
         while unsent:
             parts = [part for part, _ in zip(unsent, range(PARTS_MAX), strict=False)]
@@ -334,5 +372,9 @@ class Stream:
 
 
 def new_buffer() -> memoryview:
-    """Return a buffer into which a `Stream` can receive."""
+    """Return a scratch buffer of `READ_BYTES` into which a `Stream` reads from its socket.
+
+    It is reused for each read, which saves an allocation. All streams of one thread can share
+    one.
+    """
     return memoryview(bytearray(READ_BYTES))

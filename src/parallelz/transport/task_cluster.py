@@ -36,7 +36,11 @@ class _Note(msgspec.Struct):
 
 
 def _identity_of(info: ConnectionInfo) -> str:
-    """Return an id that the files of one cluster share, and no others. It is not secret."""
+    """Return a string that is the same in all connection files of one cluster only.
+
+    With it, ``Client()`` in a task picks the client file of the engine's own cluster. It is the
+    controller's public key or address, so it is safe in an environment variable.
+    """
     return info.server_key or info.ipc_url or " ".join(info.tcp_urls)
 
 

@@ -108,7 +108,10 @@ class SSHServer(NamedTuple):
         key: str | os.PathLike[str] | None = None,
         arguments: Sequence[str] = (),
     ) -> SSHServer:
-        """Return a server from ``[user@]host[:port]`` and the file of a private key.
+        """Parse and check the user's ``[user@]host[:port]``, and return it as an `SSHServer`.
+
+        `key` is the file of a private key, and `arguments` are further options for ssh. Names
+        that ssh would take for an option or pass to a shell are rejected.
 
         Raises
         ------
@@ -128,7 +131,12 @@ class SSHServer(NamedTuple):
         return cls(host, int(port or 0), path, tuple(arguments))
 
     def command(self, *options: str) -> list[str]:
-        """Return the start of an ssh command line, up to the host."""
+        """Return the ssh command line that logs in to this server, with further `options`.
+
+        It ends with the host, so the caller can append a remote command. By default it turns
+        off prompts, sends keepalives, and overrides settings that are meant for the user's
+        interactive logins.
+        """
         version = _version_of(shutil.which("ssh"))
         newer = dict(NEWER_OPTIONS)
         if "-N" not in options:
@@ -142,7 +150,11 @@ class SSHServer(NamedTuple):
         return ["ssh", *chosen, *options, self.host]
 
     def configuration(self) -> dict[str, str]:
-        """Return the user's settings for this server, by their names in lower case."""
+        """Return the ssh settings that apply to this server, as ``ssh -G`` prints them.
+
+        The keys are in lower case, such as ``"connecttimeout"``. A login reads them so that it
+        does not override what the user has configured.
+        """
         command = [shutil.which("ssh") or "ssh", *self.arguments, "-G", self.host]
         lines = _ask(command)[0].splitlines()
         return dict(line.partition(" ")[::2] for line in lines)
@@ -157,31 +169,51 @@ class SSHServer(NamedTuple):
 
 
 def check_ssh() -> None:
-    """Raise ClusterError if there is no ssh."""
+    """Raise ClusterError if the program ``ssh`` is not on the PATH.
+
+    Tunnels and logins need it. The message tells the user to install OpenSSH, which a failed
+    start of the process would not.
+    """
     if shutil.which("ssh") is None:
         raise ClusterError("there is no program ssh on this host: install the OpenSSH client")
 
 
 def is_user(name: str) -> bool:
-    """Return whether ssh takes this for the name of a user, and for nothing else."""
+    """Return whether `name` is safe to pass to ssh as the name of a user.
+
+    ssh would read a name such as ``-oFoo`` as an option, and may pass characters such as ``;``
+    to a shell in a ``ProxyCommand``.
+    """
     return not _NOT_A_USER.search(name)
 
 
 @functools.cache
 def _version_of(program: str | None) -> tuple[int, int]:
-    """Return the version of OpenSSH; 7.6 if the program does not say."""
+    """Return the (major, minor) version of the OpenSSH client at the path `program`.
+
+    ssh fails on options that it does not know, so newer ones are passed only if the version has
+    them. Assume 7.6 if the program does not say.
+    """
     said = _answer_of([program, "-V"]) if program else ""
     found = re.search(r"OpenSSH\D*(\d+)\.(\d+)", said)
     return (int(found[1]), int(found[2])) if found else (7, 6)
 
 
 def _answer_of(command: Sequence[str]) -> str:
-    """Return the last line that a short call of ssh prints; "" if it cannot run or hangs."""
+    """Run a quick ssh command, and return the last line that it prints to stderr.
+
+    That is where ``ssh -V`` prints its version, and ``ssh -O check`` the state of a shared
+    connection. Return "" if ssh cannot run or hangs.
+    """
     return _ask(command)[1].strip().rpartition("\n")[2]
 
 
 def _ask(command: Sequence[str]) -> tuple[str, str]:
-    """Return the output and the errors of a short call of ssh."""
+    """Run an ssh command that needs no network, and return its stdout and stderr.
+
+    Such commands ask for ssh's version or configuration. If ssh cannot run or hangs, both
+    strings are empty, so that the caller falls back on defaults.
+    """
     try:
         done = subprocess.run(
             command,
@@ -197,10 +229,12 @@ def _ask(command: Sequence[str]) -> tuple[str, str]:
 
 
 def local_forwarding(path: Path, target: str) -> str:
-    """Return the option of ssh that forwards the socket file `path` to `target`.
+    """Return the ``-L`` option with which ssh forwards the socket file `path` to `target`.
 
-    `path` becomes a link to a new name each time. A master connection keeps the forwardings of
-    logins that have ended, and neither replaces nor removes their files.
+    `target` is an address or a socket file as the server sees it. Each call makes `path` a
+    symlink to an unused name, which ssh binds. That is needed because a shared master
+    connection keeps the forwardings of logins that have ended, and neither replaces nor removes
+    their files.
     """
     with contextlib.suppress(OSError):  # no login has used it yet
         path.with_name(path.readlink().name).unlink()
@@ -211,17 +245,30 @@ def local_forwarding(path: Path, target: str) -> str:
 
 
 def target_of(info: ConnectionInfo) -> str:
-    """Return where ssh must forward to: the controller's TCP address or its socket file."""
+    """Return the controller's address as the far end of an ``ssh -L`` tunnel.
+
+    That is the ``host:port`` of its first TCP address. If it listens only on its own host, it
+    is the local address, usually the path of its socket file.
+    """
     return (info.tcp_urls[0] if info.tcp_urls else info.ipc_url).partition("://")[2]
 
 
 def through(info: ConnectionInfo, socket_path: str | os.PathLike[str]) -> ConnectionInfo:
-    """Return connection info that reaches the controller through a forwarded socket file."""
+    """Return a copy of `info` that leads to the local socket file of an SSH tunnel.
+
+    A peer that connects with it reaches the remote controller through that tunnel, instead of
+    trying the controller's own addresses.
+    """
     return through_url(info, f"ipc://{os.fspath(socket_path)}")
 
 
 def through_url(info: ConnectionInfo, url: str) -> ConnectionInfo:
-    """Return connection info that reaches the controller through a tunnel at `url`."""
+    """Return a copy of `info` whose only address is `url`, the local end of a tunnel.
+
+    A peer that connects with it reaches the remote controller through that tunnel. Shared
+    memory is turned off. The keys are dropped if the tunnel ends at the controller's socket
+    file, which uses none.
+    """
     made = msgspec.structs.replace(info, ipc_url="", tcp_urls=[url], shared_memory="")
     if info.tcp_urls:
         return made
@@ -264,7 +311,11 @@ class KeptCommand:
         return process
 
     def keep_alive(self, backoff: Backoff, on_end: Callable[[], object] = lambda: None) -> None:
-        """From now on, call `on_end` and restart the command whenever it ends."""
+        """Start a thread that restarts the helper process whenever it exits, until `close`.
+
+        So a tunnel comes back after a network failure. `on_end` is called at each exit, for
+        example to warn the user, and `backoff` gives the pause before the restart.
+        """
         self._thread = threading.Thread(
             target=self._restart, args=(backoff, on_end), name="keeps up a tunnel", daemon=True
         )
@@ -294,7 +345,11 @@ class KeptCommand:
         self._close_input()
 
     def close(self) -> bool:
-        """End the command; return False if it was closed or disowned before."""
+        """End the helper process for good, and kill it if it does not exit in time.
+
+        Return False, and do nothing, if it was closed before or a forked child has disowned it.
+        The caller must then not clean up its files either.
+        """
         if self._is_closing.is_set():
             return False
         self._is_closing.set()

@@ -30,7 +30,11 @@ as the heartbeat timeout."""
 
 @functools.cache
 def is_supported() -> bool:
-    """Whether a controller on this host can use Unix sockets directly."""
+    """Return whether a controller on this host can use plain Unix sockets besides ZeroMQ.
+
+    They are faster, but have no heartbeats. So the system must be able to report that a process
+    has died (pidfd) or is stopped. Otherwise local peers use ZeroMQ too.
+    """
     try:
         os.close(open_pidfd(os.getpid()))
         return bool(process_started(os.getpid()))  # states can be read
@@ -39,9 +43,11 @@ def is_supported() -> bool:
 
 
 def unix_socket_path(ipc_url: str) -> str:
-    """Return the path of the plain Unix socket next to ZeroMQ's, ``controller.sock``.
+    """Return the path of the controller's plain Unix socket, given its ZeroMQ `ipc_url`.
 
-    It is shorter, because the system limits the length.
+    Local peers use this faster socket, ``plain.sock``, which lies next to ZeroMQ's
+    ``controller.sock``. Its name is the shorter one, because the system limits the length of
+    the path.
     """
     directory, _, name = ipc_url.removeprefix("ipc://").rpartition("/")
     return f"{directory}/{name.replace('controller', 'plain')}"

@@ -73,7 +73,12 @@ class UnixClient:
     # -- the connection --------------------------------------------------------------------
 
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
-        """Connect, or check whether the controller is frozen."""
+        """Try to connect to the controller, or if connected, check whether it is frozen.
+
+        Call this when the time `now_s` reaches `due_s`. A Unix socket has no heartbeats, so a
+        controller that stays stopped is disconnected here. `owner` is the link that uses this
+        connection, and is told of each change.
+        """
         if self._is_lost:
             self._is_lost = False
             owner.line_disconnected()
@@ -145,7 +150,12 @@ class UnixClient:
     # -- messages --------------------------------------------------------------------------
 
     def receive(self, count_max: int, owner: LinkEnd[Any]) -> Sequence[WireMessage]:
-        """Return what has arrived, at most `count_max` messages, without waiting."""
+        """Return at most `count_max` messages from the controller, without waiting.
+
+        Further ones are kept in `left` for the next call. Without a connection, this tries to
+        reconnect. `owner` is the link that uses this connection, and is told when it breaks or
+        is back.
+        """
         if self.left:
             return [self.left.popleft() for _ in range(min(count_max, len(self.left)))]
         if self._stream is None:
@@ -168,7 +178,11 @@ class UnixClient:
         return messages
 
     def _reconnect_after_error(self) -> None:
-        """Connect again after an exception, which may have cost a part of a message."""
+        """Close the connection after an exception, and make the next `tick` reconnect.
+
+        An exception such as KeyboardInterrupt may have interrupted a message, so the following
+        bytes would make no sense. After reconnecting, the link sends again what was lost.
+        """
         self._is_lost = True
         self._close_stream()
         self.due_s = -math.inf
@@ -214,7 +228,11 @@ class UnixClient:
             self.due_s = min(self.due_s, time.monotonic() + ROOM_CHECK_PERIOD_S)
 
     def _send_rest(self, stream: Stream) -> None:
-        """Send the unsent bytes, while the thread that owns this line does something else."""
+        """Keep sending the stream's queued bytes until all are sent or the connection ends.
+
+        This runs in a temporary thread when the socket is full, so that the sender can go on,
+        for example with its next task.
+        """
         room = new_poller()
         room.register(stream.fd, WRITABLE)
         with contextlib.suppress(OSError):  # the connection has ended

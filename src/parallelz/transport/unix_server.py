@@ -40,7 +40,10 @@ LINK_NAMES: dict[bytes, LinkName] = {b"bulk": "bulk", b"control": "control"}
 
 
 class UnixPeer(msgspec.Struct, eq=False):
-    """A process at the other end of Unix sockets.
+    """A local process that is connected to the controller through Unix sockets.
+
+    The controller watches the process itself to notice that it has died or is frozen, because a
+    connection stays open while a forked child has inherited it.
 
     Attributes
     ----------
@@ -57,16 +60,17 @@ class UnixPeer(msgspec.Struct, eq=False):
 
 
 class UnixConnection(msgspec.Struct, eq=False):
-    """The controller's end of one connection through a Unix socket.
+    """The controller's end of one connection from a local peer through a Unix socket.
 
     Attributes
     ----------
     number
-        Negative, because it must be no file descriptor, and never used again.
+        Identifies it in reports of broken connections. It is negative, so that it differs from
+        the file descriptors that identify ZeroMQ's connections, and is never used again.
     link
-        The name of the link that uses it, which is its first message; until then "".
+        ``"bulk"`` or ``"control"``, as the peer's first message says; until then "".
     is_ending
-        Nothing more will be sent by it, but something may be unread.
+        It will be closed once its remaining messages have been read.
     is_full
         The kernel did not accept all bytes for it; the epoll reports when there is room.
     """
@@ -138,7 +142,12 @@ class UnixServer:
     # -- polling ---------------------------------------------------------------------------
 
     def take_events(self, events: Iterable[tuple[int, int]]) -> list[int]:
-        """Handle the events of a poll; return the descriptors that are not this server's."""
+        """Act on the (descriptor, event mask) pairs that the controller's epoll has reported.
+
+        This accepts connections, continues unfinished sends, marks connections as `ready` to
+        read, and notices dead peers. Return the descriptors that are not this server's, such as
+        ZeroMQ's, for the caller to handle.
+        """
         others: list[int] = []
         for fd, event in events:
             line = self._by_fd.get(fd)
@@ -156,7 +165,11 @@ class UnixServer:
         return others
 
     def check_stopped(self) -> None:
-        """End the connections of processes that are stopped, and accept others again."""
+        """End the connections of peers that stay frozen, for example after SIGSTOP.
+
+        The controller calls this regularly, because Unix sockets have no heartbeats. It also
+        resumes accepting connections, if that was paused for lack of file descriptors.
+        """
         self._epoll.modify(self._listener.fileno(), READABLE)
         for peer in list(self._peers.values()):
             peer.stopped_count = peer.stopped_count + 1 if is_halted(peer.pid) else 0
@@ -207,7 +220,11 @@ class UnixServer:
         return peer
 
     def _end(self, peer: UnixPeer) -> None:
-        """Read the remaining messages of a process, and then close its connections."""
+        """Stop watching a dead or frozen process, and mark its connections for closing.
+
+        Each is closed only when its remaining messages have been read, so that the last results
+        of an engine are not lost.
+        """
         self._forget(peer)
         for line in peer.lines:
             line.is_ending = True
@@ -251,7 +268,11 @@ class UnixServer:
         return ()
 
     def read_next(self) -> None:
-        """Read the connection that has been ready for longest."""
+        """Read the connection that has been ready for longest; put its messages in `arrived`.
+
+        Before a peer's ``control`` connection, its ``bulk`` connection is read, so that a
+        control message does not overtake tasks or results that were sent earlier.
+        """
         line = next(iter(self.ready))
         del self.ready[line]
         if line.link == "control":
@@ -262,7 +283,12 @@ class UnixServer:
         self._read(line)
 
     def _read(self, line: UnixConnection) -> bool:
-        """Read a part of what has arrived; return whether there was anything."""
+        """Read once from a peer's connection, and add the complete messages to `arrived`.
+
+        Return whether reading again may bring more. The first message only names the link,
+        ``bulk`` or ``control``. A connection that has ended, or begins with anything else, is
+        closed.
+        """
         try:
             messages = line.stream.receive()
         except BlockingIOError:
@@ -287,7 +313,11 @@ class UnixServer:
         return True
 
     def is_streaming(self) -> bool:
-        """Whether a message is partly read or sent."""
+        """Return whether a message on any Unix connection is only partly read or sent.
+
+        The controller must not pause then, because that would slow down the transfer of large
+        data.
+        """
         lines = self._streaming
         self._streaming = {k for k in lines if k.is_full or not k.stream.reader.is_between}
         return bool(self._streaming)
@@ -311,7 +341,11 @@ class UnixServer:
             line.stream.reader.bytes_max = None
 
     def send(self, line: UnixConnection, frames: Sequence[WireFrame]) -> bool:
-        """Send a message without waiting; return whether the connection still exists."""
+        """Send a message to the local peer on `line`; return whether it is still connected.
+
+        This never waits, so a slow peer cannot stall the controller. What the socket does not
+        accept is queued, and sent when a poll reports room.
+        """
         try:
             if line.stream.send(frames):
                 return True

@@ -64,7 +64,11 @@ _TIERS = ("memory", "disk")
 
 
 class _Vanished(Gone):
-    """Replaces a value whose file does not exist, or was cut short."""
+    """Stands in for a large value whose file is missing or cut short; reading it raises.
+
+    It keeps the value's `key`. So the engine can report the lost copy and have the task run
+    again, instead of letting it fail.
+    """
 
     def __init__(self, key: str) -> None:
         host = socket.gethostname()
@@ -94,12 +98,20 @@ class PartialFile:
             raise
 
     def reserve(self, nbytes: int) -> None:
-        """Take the space now, so that other writers do not count on it. Raises OSError."""
+        """Allocate `nbytes` for the file in advance; raise OSError if there is no room.
+
+        A full file system is then noticed before any data is written, and other writers do not
+        count on the same space.
+        """
         for offset in range(0, nbytes, RESERVED_BYTES):
             reserve(self.fd, offset, min(RESERVED_BYTES, nbytes - offset))
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
-        """Write bytes; raise OSError if there is no room after all."""
+        """Write all of `data` into the unfinished file of a large value, at byte `offset`.
+
+        So a value can be stored buffer by buffer, or piece by piece as it is downloaded. Raise
+        OSError if there is no room, although it was reserved.
+        """
         view = memoryview(data).cast("B")
         while view:
             count = write_at(self.fd, view[:WRITE_BYTES], offset)
@@ -136,7 +148,11 @@ class ValueFiles:
     def claim(
         cls, root: Path, name: str, spill_dir: Path, bytes_max: int
     ) -> tuple[ValueFiles, int]:
-        """Take over the first directory of a cluster that is not in use, or make a new one.
+        """Lock a directory in `root` for the large values of the cluster `name` on this host.
+
+        The first one that is not in use is taken over, so the values of a killed predecessor
+        survive. Otherwise one is made. Values beyond `bytes_max` in memory spill to disk, under
+        `spill_dir`.
 
         Returns
         -------
@@ -231,14 +247,22 @@ class ValueFiles:
             write_at(file.fileno(), _USED.pack(*used), 0)
 
     def usage(self) -> tuple[int, int]:
-        """Return how many bytes are on disk, and how many may be in memory."""
+        """Return the bytes of values that have spilled to disk, and the limit for memory.
+
+        Both are reported to the controller, so that it can tell when this host is getting full.
+        """
         with self._accounting() as (bytes_max, _, spilled_bytes):
             return spilled_bytes, bytes_max
 
     # -- writing ---------------------------------------------------------------------------
 
     def create(self, key: str, nbytes: int) -> PartialFile:
-        """Begin a value in memory, or else on disk; raise OSError if neither has room."""
+        """Return an unfinished file with `nbytes` reserved for the large value named `key`.
+
+        It lies in shared memory, or on disk if memory is at its limit; raise OSError if neither
+        has room. Readers find it only after its `complete`. If writing fails, pass it to
+        `abandon`.
+        """
         for _ in range(2):
             try:
                 return self._reserved(key, nbytes, may_use_memory=True)
@@ -312,7 +336,11 @@ class ValueFiles:
         return [marker.encode() for marker in markers]
 
     def abandon(self, partial: PartialFile) -> None:
-        """Delete a file that will not be completed."""
+        """Delete and close the unfinished file of a value that will not be completed.
+
+        Call this when writing has failed or was cancelled, so that the reserved space is free
+        again for other values on this host.
+        """
         self._unlink(partial.temporary)
         os.close(partial.fd)
 
@@ -339,7 +367,12 @@ class ValueFiles:
                 os.unlink(path)
 
     def scan(self) -> dict[str, int]:
-        """Return the sizes of all complete values; delete spares and abandoned files."""
+        """Return the size in bytes of each complete value on this host, by its key.
+
+        From this, a controller learns what the host already holds. The scan also recounts the
+        used space, and deletes files that were kept for reuse or left unfinished by killed
+        writers.
+        """
         sizes: dict[str, int] = {}
         with self._accounting() as used:
             for index, tier in enumerate(_TIERS, 1):
@@ -358,7 +391,11 @@ class ValueFiles:
     # -- reading ---------------------------------------------------------------------------
 
     def open(self, key: str) -> int:
-        """Return a descriptor for reading a complete value; raise OSError if there is none."""
+        """Open the file of the large value `key` for reading, and return its descriptor.
+
+        It may be in memory or on disk. A file in memory is locked, so that no writer reuses it
+        while it is being read. Raise OSError if this host has no complete value of that key.
+        """
         if not is_key(key) or key.startswith(PARTIAL):
             raise FileNotFoundError(errno.ENOENT, "this is not the key of a value")
         path, spilled = (f"{tier}/{key}" for tier in self._tiers)
@@ -376,7 +413,12 @@ class ValueFiles:
         return fd
 
     def open_values(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Return buffers with each reference to a value on this host replaced by its data."""
+        """Return a message's buffers, with each marker replaced by the data that it names.
+
+        A *marker* is the small reference that a message carries instead of a large value stored
+        on this host. If the value's file cannot be opened, the error is raised only when that
+        buffer is read.
+        """
         markers = list(map(marker_in, buffers))
         if not any(markers):
             return buffers
@@ -402,7 +444,11 @@ class ValueFiles:
 
 
 def vanished_keys(buffers: Iterable[Buffer]) -> set[str]:
-    """Return the keys of the values that `open_values` did not find for these buffers."""
+    """Return the keys of the large values among `buffers` whose files were not found.
+
+    `buffers` come from `ValueFiles.open_values`. An engine checks this after a task has failed:
+    if an input had vanished, it reports the loss and asks for the task to run again.
+    """
     holders = (each.holder for each in buffers if isinstance(each, SharedBuffer))
     return {holder.key for holder in holders if isinstance(holder, _Vanished)}
 
@@ -425,7 +471,11 @@ def _furnish(directory: Path, depot_id: str, disk: Path, bytes_max: int) -> None
 
 
 def _measure(path: Path, sizes: dict[str, int]) -> int:
-    """Return the size of a file, and add it to `sizes` if it is a complete value."""
+    """Return the bytes that a value's file takes, for recounting this host's used space.
+
+    A complete value is also entered in `sizes`, by its key. A file that was kept for reuse, or
+    left unfinished by a killed writer, is deleted and counts as 0.
+    """
     try:
         with path.open("rb") as file:
             nbytes = os.fstat(file.fileno()).st_size

@@ -54,7 +54,11 @@ class Mappings:
         return views
 
     def forget(self, inode: int) -> None:
-        """Forget a value that was deleted, so that its file can be used again."""
+        """Drop the kept memory mapping of a deleted value, whose file has this `inode`.
+
+        A mapping keeps its file locked, so the file could otherwise not be reused for another
+        value.
+        """
         for identity in [each for each in self._kept.copy() if each[1] == inode]:
             self._kept.pop(identity, None)
 
@@ -84,6 +88,11 @@ class ValueFile(MappedFile):
         self._mappings = mappings
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return the bytes of buffers for one reader, who may change them."""
+        """Return a private, writable view of each part of this file that `refs` name.
+
+        The views are copy-on-write, so a task may change its input without affecting other
+        readers. Where possible, the mapping of an earlier task is reused, because mapping is
+        slow.
+        """
         may_keep = SHOWS_WRITTEN_PAGES and self.nbytes in BYTES_RANGE
         return self._mappings.views(self, refs) if may_keep else super().own_views(refs)

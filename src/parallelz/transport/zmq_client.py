@@ -80,15 +80,27 @@ class Attempts:
 
     @property
     def url(self) -> str:
-        """The address that is being tried."""
+        """The controller's address to which the peer should be connecting at the moment.
+
+        A controller may list several, of which some are unreachable from here. `next` moves on
+        to another one.
+        """
         return self._urls[self._index]
 
     def is_of_another(self, url: str) -> bool:
-        """Whether this is one of the other addresses."""
+        """Return whether `url` is an address of the controller other than the one being tried.
+
+        A late socket event from such an address is ignored, so that it does not count for the
+        current attempt.
+        """
         return url in self._urls and url != self.url  # libzmq may write names as numbers
 
     def succeeded(self) -> None:
-        """Record that the right controller answered."""
+        """Record that the right controller has answered, and keep this address for good.
+
+        A controller that restarts uses the same address, so no other is tried again. Earlier
+        failures to exchange keys are forgotten.
+        """
         self._failures.clear()
         self._is_hopeless = False
         self.over_s = math.inf
@@ -102,7 +114,11 @@ class Attempts:
         return self.over_s < math.inf and self._index + 1 < len(self._urls)
 
     def next(self, now_s: float) -> str:
-        """Move on to the next address and return it."""
+        """Give up on the controller's current address, and return the next one to try.
+
+        Its deadline `over_s` counts from `now_s`. After the last address comes the first again,
+        with twice the timeout, up to `TIMEOUT_MAX_S`.
+        """
         self._index += 1
         if self._index == len(self._urls):
             self._index = 0
@@ -187,7 +203,11 @@ class ZmqClient:
     def receive(
         self, count_max: int, owner: LinkEnd[Any]
     ) -> Iterator[tuple[Frame, list[WireFrame]]]:
-        """Yield what has arrived, at most `count_max` messages, without waiting."""
+        """Yield at most `count_max` messages from the controller, without waiting.
+
+        Each is a pair of the encoded envelope and its large buffers. First, this tells `owner`,
+        the link that uses this connection, whether it has connected, broken or been refused.
+        """
         if not self._is_quiet:
             self._watch_connection(owner)
         self._is_quiet = False
@@ -199,7 +219,11 @@ class ZmqClient:
             yield receive_frames(self.socket, frame)
 
     def send(self, frames: Sequence[WireFrame]) -> None:
-        """Send a message; libzmq keeps it while there is no connection."""
+        """Send the frames of one message to the controller through ZeroMQ.
+
+        libzmq queues it while there is no connection. If the controller has refused this peer's
+        keys, the message is dropped, and `receive` reports the refusal.
+        """
         with contextlib.suppress(zmq.Again):  # the keys were refused, which the monitor tells
             send_frames(self.socket, frames)
 
@@ -234,7 +258,11 @@ class ZmqClient:
 
     @property
     def due_s(self) -> float:
-        """When to try the next address."""
+        """The monotonic time at which `tick` gives up on the controller's current address.
+
+        The link's loop must wake up by then, so that the next address is tried. It is infinity
+        if there is only one, or once the controller has answered.
+        """
         return self._attempts.over_s
 
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:

@@ -157,7 +157,11 @@ class Router:
         return Line(int(arrival.frame.get(zmq.SRCFD)), self._roles.get(key, ""))
 
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
-        """Send to a peer without waiting; return whether its connection still exists."""
+        """Send a message to a peer through ZeroMQ; return whether it is still connected.
+
+        `routing_id` names the peer's connection, and comes with each message from it. This
+        never waits, so a slow peer cannot stall the controller.
+        """
         try:
             send_frames(self.socket, [routing_id, *frames], NO_WAIT)
         except zmq.ZMQError as error:
@@ -167,12 +171,20 @@ class Router:
         return True
 
     def has_arrivals(self) -> bool:
-        """Whether more could be received at once."""
+        """Return whether another message from a peer could be received without waiting.
+
+        If not, the controller sends its queued messages at once instead of collecting more.
+        """
         self._has_arrived = self._has_arrived or has_arrivals(self.socket)
         return self._has_arrived
 
     def broken_fds(self) -> list[int]:
-        """Return the descriptors of the connections that broke since the last call."""
+        """Return the descriptors of the connections that broke since the last call.
+
+        That is how the controller learns that a peer may be gone. Call this regularly, because
+        it also registers new connections and closes the oldest if too many have not
+        authenticated.
+        """
         broken: list[int] = []
         for event, fd, _ in read_monitor(self._monitor):
             self._strangers.remove(fd)
@@ -191,7 +203,11 @@ class Router:
         self._strangers.remove(line.fd)
 
     def watch(self, waker: Waker) -> None:
-        """Make `poll` return when `waker` is woken, too."""
+        """Make `poll` also return when another thread or a signal handler wakes `waker`.
+
+        Otherwise the controller would notice a request to stop only at its next message or
+        timer.
+        """
         self._waker = waker
         self._poller.register(waker.fileno(), zmq.POLLIN)
 
@@ -215,7 +231,11 @@ class Router:
         return int(self.socket.fd), int(self._monitor.fd)
 
     def has_news(self) -> bool:
-        """Return whether a message has arrived or a connection may have broken."""
+        """Return whether a message has arrived or a connection may have broken.
+
+        Check this before you wait on the descriptors from `fds`, because ZeroMQ does not signal
+        events that are already queued.
+        """
         return has_arrivals(self._monitor) or self.has_arrivals()
 
     def poll(self, timeout_s: float) -> bool:

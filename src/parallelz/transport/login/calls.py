@@ -23,7 +23,12 @@ class Call(msgspec.Struct):
 
 
 class Reply(msgspec.Struct):
-    """The result of a call, its error, or one item that it has yielded."""
+    """An answer to a function call that was made on another host through an SSH login.
+
+    It carries the call's result, its error, or one item that it has yielded. For an error,
+    `error` names the class and `value` is the text. `is_last` is False for an item, because
+    more replies follow.
+    """
 
     value: Any = None  # or the text of the error
     error: str = ""  # module:name of its class
@@ -31,7 +36,11 @@ class Reply(msgspec.Struct):
 
     @classmethod
     def of_error(cls, error: Exception) -> Reply:
-        """Describe an error. Only one that looks like a bug comes with its traceback."""
+        """Return a reply that carries an exception back to the caller on the other host.
+
+        An expected error, such as an OSError, keeps its class and text. Any other looks like a
+        bug, so it becomes a ClusterError with the traceback as its text.
+        """
         kind = type(error)
         is_known = kind.__module__.partition(".")[0] in ("builtins", "parallelz")
         if is_known and isinstance(error, _EXPECTED):
@@ -42,7 +51,11 @@ class Reply(msgspec.Struct):
         return cls(text, f"{kind.__module__}:{kind.__qualname__}")
 
     def result(self, host: str) -> Any:  # noqa: ANN401
-        """Return the value, or raise the error with the name of the host."""
+        """Return the value of the remote call, or raise its error in this process.
+
+        The error's text starts with ``on <host>:``, so that the user sees where it happened. If
+        its class cannot be rebuilt here, it becomes a ClusterError.
+        """
         if not self.error:
             return self.value
         kind, text = pkgutil.resolve_name(self.error), f"on {host}: {self.value}"
@@ -54,12 +67,20 @@ class Reply(msgspec.Struct):
 
 
 def encode(message: object) -> bytes:
-    """Return a message as bytes; raise ClusterError if it is not plain data."""
+    """Serialize a call or a reply with msgpack, for sending through an SSH login.
+
+    Paths, mappings and numpy's numbers are converted to plain data. For an object that cannot
+    be converted, raise ClusterError, which tells the user what types an option may have.
+    """
     return msgspec.msgpack.encode(message, enc_hook=_plain)
 
 
 def posix_path(path: str | os.PathLike[str]) -> str:
-    """Return a path for the other host. On Windows, `Path` has reversed its slashes."""
+    """Return a path as a string with forward slashes, for use on a remote POSIX host.
+
+    On Windows, ``Path("/home/me")`` has backslashes, which that host would not understand. A
+    string is returned unchanged.
+    """
     return path if isinstance(path, str) else os.fspath(path).replace(os.sep, "/")
 
 

@@ -40,7 +40,12 @@ if "error" not in facts:
 
 
 class Greeting(msgspec.Struct):
-    """The Python and the version of parallelz that a login has found on the other host."""
+    """The Python and the version of parallelz that an SSH login found on the other host.
+
+    That host sends this first, so that `check` can reject an environment that does not match
+    this program's before any call is made. `error` says why parallelz could not be imported
+    there.
+    """
 
     executable: str
     python: str
@@ -49,7 +54,11 @@ class Greeting(msgspec.Struct):
     error: str = ""
 
     def check(self, host: str) -> None:
-        """Raise ClusterError, with the remedy, if the environments differ."""
+        """Raise ClusterError, with the remedy, if the remote environment does not match.
+
+        Functions and messages can only be exchanged if `host` has the same versions of Python,
+        parallelz and its protocol as this program, and can import parallelz.
+        """
         which, own = f"{self.executable} on {host}", OWN_VERSION
         if self.python != OWN_PYTHON:
             raise ClusterError(
@@ -71,7 +80,11 @@ class Greeting(msgspec.Struct):
 
 
 def how_to_create() -> str:
-    """Tell the user how to get a suitable Python on the other host."""
+    """Return advice on how to choose or create a Python environment on a remote host.
+
+    It ends the error message when an SSH login finds no Python there, or another version than
+    this program's.
+    """
     return (
         "Choose an environment with python= or setup=. To create one, run"
         f" `uv venv --python {OWN_PYTHON} ~/env` on that host. Then {_HOW_TO_INSTALL}"

@@ -22,14 +22,21 @@ WAKE_PERIOD_S = 0.5  # on Windows, Ctrl-C does not interrupt a wait
 
 
 def in_thread(function: Callable[..., object], *args: object) -> threading.Thread:
-    """Call a function in a thread that does not keep Python from exiting."""
+    """Start ``function(*args)`` in a daemon thread, and return the thread.
+
+    An SSH login reads and writes its pipes with blocking calls, because Windows cannot poll
+    pipes. Such a call must not keep Python from exiting.
+    """
     thread = threading.Thread(target=function, args=args, name="parallelz-login", daemon=True)
     thread.start()
     return thread
 
 
 def write_all(pipe: IO[bytes], data: bytes) -> None:
-    """Write to an unbuffered pipe, which may accept only a part at a time."""
+    """Write all of `data` to an unbuffered pipe, blocking until that is done.
+
+    A single `write` may accept only a part, and the other end would get a truncated message.
+    """
     rest = memoryview(data)
     while rest:
         rest = rest[pipe.write(rest) :]
@@ -49,7 +56,12 @@ class Stream:
         self._owner = owner
 
     def send(self, message: bytes) -> None:
-        """Queue a message that is not empty. If the pipes have broken, drop it."""
+        """Queue a message for the other end of the SSH login; drop it if the pipes broke.
+
+        This blocks while the stream has `UNSENT_COUNT_MAX` unsent messages, so that large data
+        does not delay other streams. The message must not be empty, because an empty one ends
+        the stream.
+        """
         while self._owner.is_open:
             if self.room.acquire(timeout=WAKE_PERIOD_S):
                 self._owner.unsent.put((self, message))
@@ -70,7 +82,11 @@ class Stream:
             self.arrived.put(b"")
 
     def relay(self, connection: socket.socket) -> None:
-        """Copy bytes to and from a socket until either has ended."""
+        """Copy bytes both ways between this stream and a socket, until either has ended.
+
+        With this running at both ends of an SSH login, the stream acts as a forwarded port,
+        through which a client reaches a remote controller.
+        """
         connection.settimeout(None)
         if connection.family in (socket.AF_INET, socket.AF_INET6):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -117,7 +133,11 @@ class Multiplexer:
         in_thread(self._write)
 
     def open(self, first_message: bytes) -> Stream:
-        """Begin a stream. If the pipes have broken, it has ended already."""
+        """Open another stream to the other end of the SSH login, and send `first_message`.
+
+        Each remote call gets its own stream, so that calls do not wait for each other. If the
+        pipes have broken, the returned stream has already ended.
+        """
         with self._lock:
             stream = self._add(self._last_number + 1)
             stream.send(first_message)
@@ -126,7 +146,11 @@ class Multiplexer:
         return stream
 
     def run(self) -> None:
-        """Deliver messages until the other end has gone, and then end all streams."""
+        """Read the incoming pipe, and hand each message to the stream that it belongs to.
+
+        This blocks until the other end of the login has gone. Then it ends all streams, so that
+        no reader waits forever.
+        """
         try:
             with contextlib.suppress(EOFError, OSError), self._incoming:
                 while True:

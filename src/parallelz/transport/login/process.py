@@ -73,7 +73,11 @@ class LoginProcess:
 
     @property
     def last_words(self) -> str:
-        """The last lines that ssh or the script has printed."""
+        """The last lines that ssh or the start script on the other host has printed.
+
+        Errors and warnings quote them, because they usually show why a login failed, hangs or
+        broke.
+        """
         return "\n".join(self._said.copy())
 
     def wait_ready(self) -> None:

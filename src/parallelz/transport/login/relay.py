@@ -70,7 +70,11 @@ class Relay:
         in_thread(self._accept)
 
     def close(self) -> None:
-        """Pass on what the client has sent, and close the port."""
+        """Close the local port to the remote cluster, and stop using the SSH login.
+
+        It first waits up to `LAST_MESSAGES_S`, so that the client's last messages still reach
+        the controller. Calling this again does nothing.
+        """
         if self._is_closed.is_set():
             return
         self._is_closed.set()

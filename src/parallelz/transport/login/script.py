@@ -77,7 +77,12 @@ class Site(NamedTuple):
         profile_dir: str | os.PathLike[str] | None = None,
         cluster_id: str | None = None,
     ) -> Site:
-        """Build this from the user's arguments; raise ClusterError if one is invalid."""
+        """Check the user's arguments for a cluster on another host, and return a `Site`.
+
+        `host` is where to log in with SSH, `python` is the interpreter there, and `setup` has
+        shell commands to run before it. The other three select the cluster. Raise ClusterError
+        if `host` is missing or an argument is invalid.
+        """
         if not host:
             raise ClusterError('name the host to log in to, as in host="me@login"')
         for name, path in (("python", python), ("profile_dir", profile_dir)):
@@ -138,7 +143,11 @@ def refuse_without_host(python: object, setup: object) -> None:
 
 
 def remember(setup: str) -> None:
-    """On the far host, let later logins run this `setup` and the Python of this process."""
+    """Save a script that runs the shell commands `setup` and then this process's Python.
+
+    This runs on the remote host when a cluster starts there. Later SSH logins use the script,
+    so the user need not pass `python` and `setup` again.
+    """
     path = Path(os.environ["PARALLELZ_LOGIN_FILE"])
     path.parent.mkdir(parents=True, exist_ok=True)
     write_private(path, _start(sys.executable, setup, *_ARGUMENTS).encode())

@@ -30,7 +30,11 @@ _logins: list[_Login] = []
 
 
 class Disconnected(ClusterError):
-    """The login has broken, and a later attempt may succeed."""
+    """The error for an SSH login that has broken, for example because the network is down.
+
+    Unlike after `LoginRefused`, a later attempt may succeed without the user's help, so callers
+    retry.
+    """
 
 
 class _Login:
@@ -183,7 +187,12 @@ class Visit:
             time.sleep(WAKE_PERIOD_S)
 
     def items(self, function: str, *arguments: object) -> Iterator[Any]:
-        """Yield the items of a generator function; raise `Disconnected` if the login breaks."""
+        """Run a generator function on the other host, and yield its items as they arrive.
+
+        `function` is named as ``module:name``. This lets the output of a remote command be
+        shown while it runs. If the login breaks, raise `Disconnected`; unlike `call`, this does
+        not start over.
+        """
         with contextlib.closing(self._open(function, arguments)) as stream:
             while not (reply := self._next_reply(stream)).is_last:
                 yield reply.value
