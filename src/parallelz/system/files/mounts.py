@@ -25,19 +25,31 @@ _LOCAL_LOCKS = frozenset(
 
 
 class Mount(NamedTuple):
-    """The type of a mounted file system, and its mount options."""
+    """The type of a mounted file system, and its mount options.
+
+    They tell whether a path is on a network file system such as NFS, where file locks and
+    SQLite need special care. An empty `type` means that it is unknown.
+    """
 
     type: str = ""
     options: frozenset[str] = frozenset()
 
     @property
     def is_network(self) -> bool:
-        """Whether this file system's files are on another host, or may be, as with FUSE."""
+        """Whether this file system's files are on another host, or may be, as with FUSE.
+
+        SQLite's shared memory does not work between hosts, so a history database on such a file
+        system is opened by only one process at a time.
+        """
         return self.type.partition(".")[0] in _NETWORK_TYPES
 
     @property
     def shares_locks(self) -> bool:
-        """Whether all hosts that use it see each other's `fcntl` locks. False if unknown."""
+        """Whether all hosts that use it see each other's `fcntl` locks. False if unknown.
+
+        Only then does a lock on a file show whether a process on another host is still alive.
+        On NFS with the option ``nolock``, for example, a held lock would look free.
+        """
         if self.type == "lustre":
             return "flock" in self.options
         if self.type in _SHARING_TYPES:
@@ -47,7 +59,11 @@ class Mount(NamedTuple):
 
 
 def mount_of(path: Path) -> Mount:
-    """Return the file system of a path, which need not exist; `Mount()` if it is unknown."""
+    """Return the file system of a path, which need not exist; `Mount()` if it is unknown.
+
+    The result has its type, such as "nfs", and its options. They tell whether other hosts may
+    use the path, and whether locks on it hold between them.
+    """
     real = os.path.join(os.path.realpath(path), "")
     if sys.platform == "win32":  # the real path of a network drive names its server
         is_local = os.path.splitdrive(real)[0].endswith(":")
@@ -61,7 +77,11 @@ def mount_of(path: Path) -> Mount:
 
 
 def _mounts() -> Iterator[tuple[str, str, str]]:
-    """Yield the mount point, type and options of each file system."""
+    """Yield the mount point, type and options of each file system.
+
+    An example is ``("/home", "nfs4", "rw,nolock")``. The longest mount point that contains a
+    path tells whether that path is on a network file system.
+    """
     if sys.platform != "linux":
         import psutil  # slow to import, so Linux does without
 

@@ -14,12 +14,20 @@ read_at, write_at, rename, replace = os.pread, os.pwrite, os.rename, os.replace
 
 
 def open_fd(path: str | os.PathLike[str], flags: int) -> int:
-    """Open a file like `os.open`; only this user can access a newly created one."""
+    """Open a file like `os.open`; only this user can access a newly created one.
+
+    Return its descriptor. Pass this function as the `opener` of `open` for files such as logs,
+    which other users of the host must not read whatever the umask is.
+    """
     return os.open(path, flags, 0o600)
 
 
 def read_into(fd: int, view: memoryview, offset: int) -> int:
-    """Read a file from `offset` into a buffer; return how many bytes were read."""
+    """Read a file from `offset` into a buffer; return how many bytes were read.
+
+    This fills existing memory, so large data needs no second buffer. The count may be less than
+    the size of `view`, so call it in a loop; 0 means the end of the file.
+    """
     if not hasattr(os, "preadv"):  # a Python that was built for macOS before 11
         data = os.pread(fd, min(len(view), 2**24), offset)
         view[: len(data)] = data
@@ -28,11 +36,20 @@ def read_into(fd: int, view: memoryview, offset: int) -> int:
 
 
 def remove(path: str | os.PathLike[str]) -> None:
-    """Remove a file, if it exists."""
+    """Remove a file, if it exists.
+
+    Unlike `os.unlink`, it accepts a missing file, so cleanup may run twice or in several
+    processes at once.
+    """
     with contextlib.suppress(FileNotFoundError):
         os.unlink(path)
 
 
 def changed_ns(path: str, status: os.stat_result) -> int:
-    """Return when a file's content or metadata last changed, in nanoseconds."""
+    """Return when a file's content or metadata last changed, in nanoseconds.
+
+    `status` is the result of `os.stat` for `path`, which only the Windows version needs. Unlike
+    the modification time, this time cannot be set back, so it also reveals a file that was
+    replaced with ``cp -p``.
+    """
     return status.st_ctime_ns

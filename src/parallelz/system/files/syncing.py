@@ -22,7 +22,11 @@ def _sync(fd: int) -> None:
 
 
 def sync_file(file: IO[bytes]) -> None:
-    """Wait until the disk has what was written, if its file system can tell."""
+    """Wait until the disk has what was written, if its file system can tell.
+
+    This flushes the open file and calls ``fsync``, so that the results of a saved map survive a
+    power failure. It is no error if the file system does not support that.
+    """
     file.flush()
     try:
         _sync(file.fileno())
@@ -32,7 +36,11 @@ def sync_file(file: IO[bytes]) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Wait until a folder's list of files is on the disk, on systems that allow that."""
+    """Wait until a folder's list of files is on the disk, on systems that allow that.
+
+    Call it after creating or renaming a file, as for a saved map. Otherwise a power failure
+    could lose the file's name even though its content was synced. Errors are ignored.
+    """
     with contextlib.suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY)
         try:

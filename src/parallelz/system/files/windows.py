@@ -92,7 +92,11 @@ def _open_handle(path: str | os.PathLike[str], access: int, how: int, flags: int
 
 
 def read_at(fd: int, nbytes: int, offset: int, /) -> bytes:
-    """Return bytes of a file; fewer at its end."""
+    """Return `nbytes` of a file from `offset` on, or fewer if the file ends earlier.
+
+    It stands in for `os.pread`, which Windows lacks. No seek is needed first, so several
+    threads can read through one descriptor.
+    """
     view, done = memoryview(bytearray(nbytes)), 0
     while done < nbytes and (count := read_into(fd, view[done:], offset + done)):
         done += count
@@ -100,7 +104,11 @@ def read_at(fd: int, nbytes: int, offset: int, /) -> bytes:
 
 
 def read_into(fd: int, view: memoryview, offset: int) -> int:
-    """Read a file from `offset` into a buffer; return how many bytes were read."""
+    """Read a file from `offset` into a buffer; return how many bytes were read.
+
+    This fills existing memory, so large data needs no second buffer. The count may be less than
+    the size of `view`, so call it in a loop; 0 means the end of the file.
+    """
     if not view.nbytes:
         return 0
     start = ctypes.byref(ctypes.c_char.from_buffer(view))
@@ -130,18 +138,31 @@ def rename(source: str | os.PathLike[str], target: str | os.PathLike[str], /) ->
 
 
 def replace(source: str | os.PathLike[str], target: str | os.PathLike[str], /) -> None:
-    """Rename a file or directory, in place of a file that has this name."""
+    """Rename a file or directory, in place of a file that has this name.
+
+    This is `os.replace`, by which a finished temporary file takes its real name. Windows
+    refuses that while another process has one of the files open, so this retries for up to
+    `PATIENCE_S`.
+    """
     _patiently(lambda: os.replace(source, target))
 
 
 def remove(path: str | os.PathLike[str]) -> None:
-    """Remove a file, if it exists."""
+    """Remove a file, if it exists.
+
+    Windows refuses that while another process, such as a virus scanner, has the file open. So
+    this retries for up to `PATIENCE_S` before it raises PermissionError.
+    """
     with contextlib.suppress(FileNotFoundError):
         _patiently(lambda: os.unlink(path))
 
 
 def _patiently(attempt: Callable[[], T]) -> T:
-    """Repeat a call while its file is in use, which looks like a lack of permission."""
+    """Repeat a call while its file is in use, which looks like a lack of permission.
+
+    Windows raises PermissionError while another process has the file open, often only for a
+    moment. Return the result of `attempt`, or raise that error if it persists for `PATIENCE_S`.
+    """
     backoff, until_s = Backoff(0.001, 0.05), time.monotonic() + PATIENCE_S
     while time.monotonic() < until_s:
         with contextlib.suppress(PermissionError):
@@ -151,7 +172,12 @@ def _patiently(attempt: Callable[[], T]) -> T:
 
 
 def changed_ns(path: str, status: os.stat_result) -> int:
-    """Return when a file last changed; on Windows, `st_ctime` is its creation time."""
+    """Return when a file's content or metadata last changed, in nanoseconds since 1970.
+
+    It reveals a changed file even if its modification time was preserved. On Windows, the
+    `st_ctime` in `status` is the creation time, so this asks the system about `path`. If that
+    fails, the result is the modification time.
+    """
     times = (ctypes.c_int64 * 5)()  # of creation, access, write and change; then attributes
     with contextlib.suppress(OSError):
         flags = _FILE_FLAG_BACKUP_SEMANTICS

@@ -84,7 +84,12 @@ def is_plain(kind: type, own_modules: Container[str]) -> bool:
 
 
 def instance_dict_of(holder: Any) -> Any:  # noqa: ANN401 - any object
-    """Return the ``__dict__`` of an object, or an empty dict."""
+    """Return the ``__dict__`` of an object, or an empty dict.
+
+    This is the live dict, not a copy. For an ordinary instance, it bypasses the class's
+    ``__getattr__`` and ``__getattribute__``, so that looking for changes in a user's module
+    does not trigger a lazy object.
+    """
     kind = type(holder)
     if issubclass(kind, (type, local)):
         return vars(holder)
@@ -92,7 +97,11 @@ def instance_dict_of(holder: Any) -> Any:  # noqa: ANN401 - any object
 
 
 def tables_of(holder: Any) -> Tables:  # noqa: ANN401 - any object
-    """Return a shallow copy of an object's attributes and items, grouped by their kind."""
+    """Return a shallow copy of an object's attributes and items, grouped by their kind.
+
+    An example is ``{ATTRIBUTE: {"N": 5}}``. One copy is made when the user's module is
+    imported, and a comparison with a later one shows what the program has changed.
+    """
     kind = type(holder)
     if issubclass(kind, type):
         return {ATTRIBUTE: vars(holder).copy()}

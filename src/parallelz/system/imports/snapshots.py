@@ -68,7 +68,12 @@ nodes: WeakValueDictionary[int, Node] = WeakValueDictionary()
 
 
 class Gone:
-    """Stands for an object that was recorded without being kept alive, and has been dropped."""
+    """Stands for an object that was recorded without being kept alive, and has been dropped.
+
+    The record of a user's module refers only weakly to large data, so that ``del lab.table``
+    still frees it. A later lookup returns this class itself as a marker, because None could be
+    a real value.
+    """
 
 
 class Node:
@@ -97,13 +102,22 @@ class Node:
 
     @property
     def value(self) -> Any:  # noqa: ANN401 - any object
-        """The recorded object, or `Gone` if the program has dropped it."""
+        """The recorded object, or `Gone` if the program has dropped it.
+
+        This is the live object of the user's module, not a copy. It is compared with what the
+        node has recorded at the end of the import, to find the changes that workers need.
+        """
         found = self.look_up() if self.look_up else self._value
         return Gone if found is None else found
 
     @property
     def tables(self) -> places.Tables:
-        """The attributes and items that the object had at the end of the import."""
+        """The attributes and items that the object had at the end of the import.
+
+        This is a shallow copy such as ``{ATTRIBUTE: {"N": 1}}``. Comparing it with the live
+        object shows what the program has changed in the user's module. Large values that were
+        dropped since appear as `Gone`.
+        """
         if not self.has_loose_parts:
             return self._tables
         return _converted(self._tables, lambda each: each.value if type(each) is Node else each)
@@ -142,7 +156,12 @@ class Node:
         return next((k for k in candidates if id(k) == self.id and type(k) is self._kind), None)
 
     def at_import(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
-        """Return the value of an attribute or item at the end of the import, or `Absent`."""
+        """Return the value of an attribute or item at the end of the import, or `Absent`.
+
+        A node records one object of a user's module, and `place` names a part of it, such as
+        ``(ATTRIBUTE, "N")``. This is the value to restore when a change such as
+        ``config.N = 5`` is undone.
+        """
         if place == ALL and ITEM in self.tables:
             return (*self.tables[ITEM],)
         return self.tables.get(place[0], {}).get(place[1], Absent)
@@ -238,7 +257,11 @@ class Change:
 
     @property
     def value(self) -> Any:  # noqa: ANN401 - any object
-        """The new value, or `Gone` if the program has dropped it since."""
+        """The new value, or `Gone` if the program has dropped it since.
+
+        After ``config.N = 5``, it is the 5 that workers must set in their copy of the module.
+        `Absent` means that the attribute or item was deleted.
+        """
         return self._look_up()
 
     def loosen(self) -> None:
@@ -261,12 +284,21 @@ class Change:
 
     @property
     def old(self) -> Any:  # noqa: ANN401 - any object
-        """The value that this attribute or item had at the end of the import."""
+        """The value that this attribute or item had at the end of the import.
+
+        After ``config.N = 5``, it is the 1 from the module's source, which undoing the change
+        restores. It is `Absent` if the program has added the attribute or item.
+        """
         return self.node.at_import(self.place)
 
     @property
     def is_reversible(self) -> bool:
-        """Whether the change can be undone, because its object and old value still exist."""
+        """Whether the change can be undone, because its object and old value still exist.
+
+        A worker undoes what the tasks of earlier maps wrote into the user's modules. Large
+        values are recorded only weakly, so one may have been freed, and then cannot be
+        restored.
+        """
         old = self.old if self.place == ALL else [self.old]
         return all(each is not Gone for each in (self.node.value, *old))
 

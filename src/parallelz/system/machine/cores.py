@@ -73,14 +73,24 @@ def usable_core_count(cgroup: Path = ROOT, membership: Path = MEMBERSHIP) -> int
 
 
 def affinity() -> list[int]:
-    """Return the cores to which this process is bound; none if the system does not say."""
+    """Return the cores to which this process is bound; none if the system does not say.
+
+    These are the numbers of the cores, as set by ``taskset``, MPI or a batch system. Engines
+    compare them to find out how many of them share the same cores. The list is empty except on
+    Linux.
+    """
     if sys.platform == "linux":
         return sorted(os.sched_getaffinity(0))
     return []
 
 
 def _quotas(root: Path, membership: Path) -> Iterator[int]:
-    """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7))."""
+    """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7)).
+
+    A quota is a limit on CPU time, as set by ``docker run --cpus``, and is rounded up. The
+    smallest one caps the number of usable cores, although a container sees all cores of its
+    host.
+    """
     for directory, is_version_1 in enclosing("cpu", root, membership):
         names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_version_1 else ("cpu.max",)
         text = " ".join(text_in(directory / name) for name in names)
@@ -89,14 +99,23 @@ def _quotas(root: Path, membership: Path) -> Iterator[int]:
 
 
 def job_memory_bytes(environ: Mapping[str, str]) -> int:
-    """Return the memory that the enclosing Slurm job has on this host; 0 outside one."""
+    """Return the memory that the enclosing Slurm job has on this host; 0 outside one.
+
+    The result is in bytes, and comes from Slurm's variables in `environ`. Many sites do not
+    enforce this limit, so the cgroups alone would suggest that the host's whole memory may be
+    used.
+    """
     core_count = _number(environ.get("SLURM_CPUS_ON_NODE", ""))
     by_cores = _number(environ.get("SLURM_MEM_PER_CPU", "")) * core_count
     return (_number(environ.get("SLURM_MEM_PER_NODE", "")) or by_cores) * 2**20
 
 
 def job_name(environ: Mapping[str, str]) -> str:
-    """Return a text that identifies the batch job of this process; "" outside a job."""
+    """Return a text that identifies the batch job of this process; "" outside a job.
+
+    It is usually the job's id, from a variable such as SLURM_JOB_ID in `environ`. Two processes
+    with the same text belong to the same job.
+    """
     grid_engine = environ.get("JOB_ID", "") if "NSLOTS" in environ else ""
     return next(filter(None, map(environ.get, JOB_VARIABLES)), grid_engine)
 
@@ -143,6 +162,9 @@ def job_wide_threads(environ: Mapping[str, str]) -> set[str]:
     """Return the variables, such as OMP_NUM_THREADS, that are set to all of the job's cores.
 
     PBS and HTCondor set them that way, and so do the usual job scripts of other systems.
+
+    Such a value is meant for the whole job. If each engine took it as its own number of
+    threads, the engines would overload the cores.
     """
     if not job_name(environ):
         return set()
@@ -165,7 +187,11 @@ def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
 
 
 def loaded_libraries() -> set[str]:
-    """Return the paths of the shared libraries in this process; only for Linux."""
+    """Return the paths of the shared libraries in this process; only for Linux.
+
+    They show whether a library such as OpenBLAS or CUDA is in use, whose threads must be
+    limited in a worker or would make a fork hang.
+    """
     lines = Path("/proc/self/maps").read_text(errors="replace").splitlines()
     return {line[line.index("/") :] for line in lines if ".so" in line and "/" in line}
 

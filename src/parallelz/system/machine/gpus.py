@@ -25,7 +25,12 @@ _DEVICE = re.compile(r"\d+(?:\.\d+)*|(?:GPU|MIG)-\S+")  # 0.1 is a tile of an In
 
 
 class Gpus(NamedTuple):
-    """The devices that this process may use."""
+    """The GPUs that this process may use, from which each engine gets its own.
+
+    `devices` has their indices or UUIDs, and `source` says for messages how they were found.
+    `variables` names the environment variables, such as CUDA_VISIBLE_DEVICES, that restrict an
+    engine to some of them.
+    """
 
     devices: tuple[str, ...]  # indices or UUIDs
     source: str  # how they were found, for messages
@@ -34,7 +39,11 @@ class Gpus(NamedTuple):
     intel_devices: tuple[str, ...] = ()  # if a batch system has named them for Intel, too
 
     def only(self, devices: Sequence[str]) -> dict[str, str]:
-        """Return the environment variables that make only these GPUs visible to a process."""
+        """Return the environment variables that make only these GPUs visible to a process.
+
+        An example is ``{"CUDA_VISIBLE_DEVICES": "2,3", ...}``. An engine that has these
+        variables uses its own GPUs, instead of all engines taking the first one.
+        """
         variables = dict.fromkeys(self.variables, ",".join(devices))
         if self.intel_devices:
             places = map(self.devices.index, devices)

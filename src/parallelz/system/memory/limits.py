@@ -24,7 +24,10 @@ _VMSTAT = Path("/proc/vmstat")
 
 
 def physical_bytes() -> int:
-    """Return the memory of this machine."""
+    """Return the total RAM of this machine in bytes, whether it is in use or not.
+
+    The limits of a container or a batch job are ignored; `usable_memory_bytes` includes them.
+    """
     if sys.platform != "linux":
         import psutil
 
@@ -62,7 +65,11 @@ def _available_on_machine() -> int:
 
 
 def _limits(root: Path, membership: Path) -> Iterator[tuple[int, Path, bool]]:
-    """Yield each cgroup memory limit in bytes, its directory, and whether it is version 1."""
+    """Yield each cgroup memory limit in bytes, its directory, and whether it is version 1.
+
+    The smallest one is what a container or batch job really allows, and the directory also
+    tells how much of that is in use. Limits that are not below the machine's RAM are left out.
+    """
     for directory, is_version_1 in enclosing("memory", root, membership):
         # Above `memory.high`, the kernel slows processes down until they hardly move.
         names = ("memory.limit_in_bytes",) if is_version_1 else ("memory.max", "memory.high")
@@ -88,14 +95,22 @@ def _field(text: str, name: str) -> int | None:
 
 
 def offer_to_oom_killer() -> None:
-    """Make the kernel kill this process and its descendants first when memory runs out."""
+    """Make the kernel kill this process and its descendants first when memory runs out.
+
+    Workers call this at their start, so that a task which takes too much memory costs a worker,
+    and not the user's program or the controller. It works only on Linux.
+    """
     if sys.platform == "linux":
         with contextlib.suppress(OSError):  # raising it needs no privilege
             Path("/proc/self/oom_score_adj").write_bytes(b"1000")
 
 
 class OomCounter:
-    """The kernel's count of kills for lack of memory: in this cgroup, or on the machine."""
+    """The kernel's count of kills for lack of memory: in this cgroup, or on the machine.
+
+    Read it before a process starts and after it has died. If it has grown, a SIGKILL probably
+    came from the kernel, and the error can say that memory ran out.
+    """
 
     def __init__(self, root: Path = ROOT, membership: Path = MEMBERSHIP) -> None:
         paths = (
@@ -106,12 +121,20 @@ class OomCounter:
         self._path = next(counting, _VMSTAT)
 
     def read(self) -> int:
-        """Return how many processes were killed for lack of memory; 0 if that is unknown."""
+        """Return how many processes were killed for lack of memory; 0 if that is unknown.
+
+        The count covers this cgroup or the whole machine, so only its growth matters: it
+        suggests that a worker or subprocess that has just died ran out of memory.
+        """
         return _field(text_in(self._path), "oom_kill") or 0
 
 
 def largest_child_bytes() -> int:
-    """Return the peak memory of the largest descendant that has ended; 0 if unknown."""
+    """Return the peak memory of the largest descendant that has ended; 0 if unknown.
+
+    If this has grown when the kernel kills a task's subprocess for lack of memory, the error
+    can say how much that subprocess used.
+    """
     if sys.platform != "linux":
         return 0
     import resource

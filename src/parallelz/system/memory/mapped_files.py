@@ -37,6 +37,9 @@ def file_at(address: int, nbytes: int) -> OpenedFile | None:
     """Return the file that is mapped at this address; None if others cannot open it.
 
     `address` and `nbytes` must describe the whole mapping.
+
+    With the result, workers on this host map the file behind a `numpy.memmap` themselves,
+    instead of receiving a copy of the array. This works only on Linux.
     """
     if sys.platform == "linux":
         end = address + nbytes + -nbytes % mmap.PAGESIZE
@@ -48,7 +51,12 @@ def file_at(address: int, nbytes: int) -> OpenedFile | None:
 
 
 def _opened(path: str) -> OpenedFile:
-    """Find a descriptor of a file; each `mmap` keeps one. Raise KeyError if there is none."""
+    """Return how other processes can open a file that this process has mapped.
+
+    The result leads to one of this process's descriptors for `path`, in /proc, so it works even
+    if the file is replaced later. Each `mmap` keeps such a descriptor. Raise KeyError if there
+    is none.
+    """
     folder = f"/proc/{os.getpid()}/fd"
     fd = _descriptors.get(path)
     if fd is None or _target_of(f"{folder}/{fd}") != path:

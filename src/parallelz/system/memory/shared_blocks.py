@@ -24,7 +24,11 @@ _WITHOUT_NAME: Block = ("", "", 0, 0)  # which only forks can reach
 
 
 def address_of(buffer: object) -> int:
-    """Return where a writable buffer begins."""
+    """Return the memory address of the first byte of a writable buffer.
+
+    The address tells which mapping of this process the buffer is, and at which offset an array
+    lies in shared memory, so that a worker can attach to the same bytes.
+    """
     import ctypes  # slow to import
 
     return ctypes.addressof(ctypes.c_char.from_buffer(buffer))  # type: ignore[arg-type]
@@ -95,7 +99,12 @@ else:
 
 
 def memory_of_arena(arena: Any) -> int | Block:  # noqa: ANN401 - differs between systems
-    """Return the descriptor or block in which `multiprocessing` keeps a `RawArray`."""
+    """Return the descriptor or block in which `multiprocessing` keeps a `RawArray`.
+
+    `arena` is the piece of shared memory from which `multiprocessing` has allocated the array.
+    A worker passes the result to `mapped`, and so shares the array instead of getting a copy.
+    On Windows, the result is a tuple with the memory's name.
+    """
     if sys.platform == "win32":
         return arena.name, socket.gethostname(), 0, arena.size
     return int(arena.fd)
@@ -105,6 +114,9 @@ def mapped(memory: int | Block) -> mmap.mmap:
     """Map shared memory, given its name or a descriptor; raise OSError if it is gone.
 
     A descriptor is closed afterwards.
+
+    A worker attaches this way to a shared array of the user's program, so that both see each
+    other's writes. A name is the result of `block_of`, and is valid only on the same host.
     """
     if isinstance(memory, int):
         return _map_file(memory)

@@ -40,7 +40,11 @@ class _Footer:
 
     @contextlib.contextmanager
     def hidden(self) -> Iterator[None]:
-        """Hide the progress bars during a block, which may print complete lines."""
+        """Hide the progress bars during a block, which may print complete lines.
+
+        They are drawn again afterwards, below the new text. Otherwise that text would be mixed
+        into a bar, and the next redraw would erase it.
+        """
         try:
             with self._lock:
                 self._hidden_count += 1

@@ -54,7 +54,12 @@ def _has_handler(logger: logging.Logger) -> bool:
 
 
 def wanted_levels() -> Wanted | None:
-    """Return which records the handlers of this program want; None if there is no handler."""
+    """Return which records the handlers of this program want; None if there is no handler.
+
+    The result is the level of each relevant logger by name, and the names of the loggers that
+    have handlers. Engines pass it to `relay`, and then send those log records of tasks back to
+    the program.
+    """
     loggers = _loggers()
     handled = [name for name, each in loggers.items() if _has_handler(each)]
     prefixes = tuple(name and f"{name}." for name in handled)
@@ -98,7 +103,12 @@ def _destination_of(handler: logging.Handler) -> object:
 
 
 def handle(records: Iterable[Record]) -> None:
-    """Pass the records of a task to the handlers of this program."""
+    """Pass the records of a task to the handlers of this program.
+
+    The client calls this with the log records that came back from a worker, so that a task's
+    ``logging.info(...)`` appears in the user's own log. A handler is skipped if the engine has
+    already written the record to the same file or console.
+    """
     for record in map(logging.makeLogRecord, records):
         logger, written = logging.getLogger(record.name), vars(record).pop("<files>", ())
         vars(record).pop(NUMBER, None)
@@ -153,7 +163,12 @@ def relay_from_fork(sink: Callable[[Record], object]) -> None:
 
 
 def _needs_program(handler: logging.Handler) -> bool:
-    """Return whether a handler's records would be lost in a fork."""
+    """Return whether a handler's records would be lost in a fork.
+
+    That is so for a log handler that collects them in memory, such as in a `StringIO` or a
+    queue, or that would empty its file on opening it. A forked worker sends the records for
+    such a handler to the program instead.
+    """
     stream = getattr(handler, "stream", None)
     if isinstance(handler, logging.FileHandler):  # each process would empty the file
         return stream is None and "w" in getattr(handler, "mode", "")

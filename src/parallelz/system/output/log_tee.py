@@ -41,13 +41,21 @@ def copy_log(path: Path, *names: str) -> None:
 
 
 def treat_stderr_as_log() -> None:
-    """Write UTF-8 to the standard error whatever the locale, because it leads to a log file."""
+    """Write UTF-8 to the standard error whatever the locale, because it leads to a log file.
+
+    A controller or engine that logs to a file calls this at its start, so that the log can
+    later be read as UTF-8. Characters that cannot be encoded are escaped.
+    """
     if isinstance(sys.stderr, io.TextIOWrapper):
         sys.stderr.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
 def last_lines(log: Path, *, line_count: int = LOG_LINES_SHOWN) -> str:
-    """Return the last lines of a log, or "" if there is no log."""
+    """Return the last lines of a log, or "" if there is no log.
+
+    Error messages quote them to show why a process, such as a controller, a batch job or ssh,
+    has failed. Only the end of the file is read.
+    """
     try:
         with log.open("rb") as file:
             size = file.seek(0, 2)

@@ -13,7 +13,11 @@ _PARTS = re.compile(r"\x1b\[([\d;?]*)([@-~])|[\r\n\b]|[^\r\n\b\x1b]+|\x1b")
 
 
 def as_shown(text: str) -> str:
-    """Return a complete text as a terminal shows it, with the last state of progress bars."""
+    """Return a complete text as a terminal shows it, with the last state of progress bars.
+
+    Carriage returns, backspaces and cursor movements are applied. A task's stored output then
+    shows a tqdm bar once, instead of each of its updates.
+    """
     if "\r" not in text and "\b" not in text:
         return text
     lines = ChangingLines()
@@ -39,16 +43,29 @@ class ChangingLines:
 
     @property
     def text(self) -> str:
-        """The lines that may still change."""
+        """The lines that may still change.
+
+        This is the present look of a task's progress bars, for a live display. The lines are
+        not part of its permanent output until `settle` or `finish` returns them.
+        """
         return "\n".join(map(str.rstrip, self._lines)).rstrip("\n")
 
     @property
     def has_more(self) -> bool:
-        """Whether finished lines are waiting, which the next call of `settle` returns."""
+        """Whether finished lines are waiting, which the next call of `settle` returns.
+
+        These are lines above the cursor, such as a completed progress bar. The reader of a
+        task's output must then call `settle` again, even if the task prints nothing more.
+        """
         return self._top > 0
 
     def feed(self, text: str) -> str:
-        """Take new text; return the part that does not change any more."""
+        """Take new text; return the part that does not change any more.
+
+        `text` is the next piece of a task's output, and the result can be stored or printed for
+        good. Lines that a progress bar redraws are held back, so that its many intermediate
+        states do not pile up.
+        """
         passed = ""
         if not self._lines:
             found = _GOES_BACK.search(text) if "\r" in text or "\b" in text else None
@@ -86,7 +103,11 @@ class ChangingLines:
         return "".join(f"{line.rstrip()}\n" for line in settled)
 
     def finish(self) -> str:
-        """Return the lines that could still change, as they look now, and reset the state."""
+        """Return the lines that could still change, as they look now, and reset the state.
+
+        Call it when a task's output ends, so that the last state of its progress bars becomes
+        part of the permanent text.
+        """
         text = "\n".join(map(str.rstrip, self._lines))
         self._begin([])
         self._is_mid_line = False

@@ -154,14 +154,22 @@ def inherited_file(number: int) -> int:
 
 
 def give_input(process: subprocess.Popen[bytes], data: bytes) -> None:
-    """Write the whole input of a child, unless it has ended already."""
+    """Write `data` to the stdin of a child process, and close that pipe.
+
+    A new engine or helper process gets its settings this way. If the child has exited already,
+    the failed write is ignored, because its exit code reports the problem.
+    """
     assert process.stdin is not None
     with contextlib.suppress(OSError), process.stdin as pipe:  # EPIPE, or EINVAL on Windows
         pipe.write(data)
 
 
 def wait_for_pipe(fd: int, timeout_s: float) -> bool:
-    """Wait until a pipe has data or is broken; return whether it is. Ctrl-C interrupts this."""
+    """Wait until a pipe has data or is broken; return False if `timeout_s` passes first.
+
+    A parent waits this way for a child, such as a new controller, to report that it is ready or
+    to exit. Ctrl-C interrupts the wait, also on Windows.
+    """
     if sys.platform == "win32":  # which cannot wait for an anonymous pipe
         give_up_s = time.monotonic() + timeout_s
         with contextlib.suppress(BrokenPipeError):
@@ -190,7 +198,11 @@ def exit_code_of(process: subprocess.Popen[bytes]) -> int:
 
 
 def pass_signals_until_exit(process: subprocess.Popen[bytes], numbers: Sequence[int]) -> int:
-    """Forward these signals to a child until it exits, and return its exit code."""
+    """Forward these signals to a child until it exits, and return its exit code.
+
+    A process that only wraps another, such as one that holds an SSH tunnel for engines, can
+    thus be stopped as if it were the child, and still clean up afterwards.
+    """
 
     def pass_on(number: int, _frame: object = None) -> None:
         if process.returncode is None:

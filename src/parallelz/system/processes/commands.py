@@ -20,12 +20,21 @@ def module_arguments(module: str) -> list[str]:
 
 
 def module_command(module: str, python: str = "") -> list[str]:
-    """Return the command that runs one of our modules, by default with this Python."""
+    """Return the command that runs one of our modules, by default with this Python.
+
+    It is ``python -P -m MODULE``, with which processes such as controllers and engines are
+    started. ``-P`` keeps a user's random.py in the working directory from replacing the
+    standard module.
+    """
     return [python or sys.executable, *module_arguments(module)]
 
 
 def arguments_of(command: Sequence[str]) -> Sequence[str]:
-    """Return the arguments that follow ``python -P -m MODULE`` in a command line."""
+    """Return the arguments that follow ``python -P -m MODULE`` in a command line.
+
+    When a controller or engine is forked instead of started as a new Python, the fork takes its
+    options from these.
+    """
     return command[1 + len(module_arguments("")) :]
 
 
@@ -33,6 +42,9 @@ def orphan_command(module: str) -> list[str]:
     """Return a command that runs a module in a process for which nobody has to wait.
 
     It forks before any library is loaded, which is safe on macOS, too.
+
+    The process that the command starts exits at once, and its fork runs the module. So a
+    long-lived helper is not the caller's child, and leaves no zombie there.
     """
     code = (
         "import os, runpy, sys; os.fork() and os._exit(0);"

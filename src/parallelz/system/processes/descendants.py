@@ -38,7 +38,11 @@ _FORK_AGE_S = 0.1  # a younger fork may be about to run a program, in its parent
 
 
 class Process(NamedTuple):
-    """A process that has not exited."""
+    """The pid, parent, start time and CPU time of a process that was alive when read.
+
+    These records serve to find and measure what an engine has started. The start time tells the
+    process from a later one with the same pid, so that no signal hits the wrong one.
+    """
 
     pid: int
     parent: int
@@ -65,7 +69,11 @@ def tick_s() -> float:
 
 
 def find(pid: int) -> Process | None:
-    """Return a process; None if it has exited or cannot be read."""
+    """Return the parent, start time and CPU time of the process with this pid, or None.
+
+    None means that it has exited, is a zombie, or cannot be read. Comparing the start time with
+    an earlier result shows whether the pid still belongs to the same process.
+    """
     with contextlib.suppress(*_UNREADABLE):
         if sys.platform == "linux":
             fields, tick = _read(f"{pid}/stat").rpartition(b")")[2].split(), tick_s()
@@ -97,7 +105,11 @@ def latest_pid() -> int:
 
 
 def may_have_child() -> bool:
-    """Return False if this process certainly has no children; that is quicker than a search."""
+    """Return False if this process certainly has no children; that is quicker than a search.
+
+    An engine thus avoids listing all processes of the host for the many tasks that start no
+    subprocess. True only means that there may be one.
+    """
     if sys.platform == "win32":
         return not windows.is_alone_in_job()
     else:
@@ -141,7 +153,11 @@ class ProcessTree:
                 self._groups.setdefault(process.group, []).append(process)
 
     def below(self, roots: Iterable[Process]) -> list[Process]:
-        """Return these processes and their descendants, each once."""
+        """Return these processes and their descendants, each once.
+
+        Signalling all of them ends a program together with everything that it has started.
+        Killing only a shell, for example, would leave its command running.
+        """
         found: dict[int, Process] = {}
         left = list(roots)
         while left:
@@ -160,14 +176,19 @@ class ProcessTree:
         return [each for each in self._children.get(pid, ()) if each.started_s >= since_s]
 
     def family(self, pid: int, owner: str = "", since_s: float = 0.0) -> list[Process]:
-        """Return the processes that an engine has started, directly or not.
+        """Return the processes that the engine `pid` has started, directly or not.
+
+        They are measured, paused and ended together with the engine or its task. Orphans are
+        found by their process group. The engine itself is not included.
 
         Parameters
         ----------
         owner
-            Its `OWNER_VARIABLE`, to find daemons, which takes longer.
+            The engine's value of the environment variable `OWNER_VARIABLE`, which its
+            descendants inherit. It also finds daemons that left the group, but takes longer.
         since_s
-            No earlier process can be such a daemon, or an orphan of the engine.
+            A time by `clock`. No earlier process can be such a daemon, or an orphan of the
+            engine.
         """
         started_s = self.processes[pid].started_s if pid in self.processes else since_s
         roots = [*self._children_since(pid, started_s), *self._groups.get(pid, ())]
@@ -187,7 +208,11 @@ def _all_pids() -> list[int]:
 
 
 def variables_of(pid: int) -> dict[str, str]:
-    """Return the environment with which a process has started; empty if it cannot be read."""
+    """Return the environment with which a process has started; empty if it cannot be read.
+
+    Inherited variables show where a process comes from: from which engine, even if it has
+    become a daemon, or from which batch job.
+    """
     with contextlib.suppress(*_UNREADABLE):
         if sys.platform == "linux":
             pairs = (each.partition("=") for each in _strings(f"{pid}/environ"))
@@ -198,7 +223,11 @@ def variables_of(pid: int) -> dict[str, str]:
 
 
 def command_of(pid: int) -> list[str]:
-    """Return the command line of a process; empty if it cannot be read."""
+    """Return the command line of a process; empty if it cannot be read.
+
+    The arguments identify helper processes, such as the resource tracker of `multiprocessing`,
+    which must be spared when the subprocesses of a task are ended.
+    """
     with contextlib.suppress(*_UNREADABLE):
         if sys.platform == "linux":
             return _strings(f"{pid}/cmdline")
@@ -208,12 +237,20 @@ def command_of(pid: int) -> list[str]:
 
 
 def is_resource_tracker(process: Process) -> bool:
-    """Return whether a process is the resource tracker of `multiprocessing`."""
+    """Return whether a process is the resource tracker of `multiprocessing`.
+
+    That helper removes leftover shared memory and semaphores when its users have exited. So it
+    is spared when the subprocesses of a task are ended.
+    """
     return "resource_tracker import main" in " ".join(command_of(process.pid))
 
 
 def stderr_of(pid: int) -> str:
-    """Return a path to the standard error or the terminal of a process, or "". For POSIX."""
+    """Return a path to the standard error or the terminal of a process, or "". For POSIX.
+
+    Opening the path lets another process show a message to the user of a program that is
+    stopped, and so cannot print it itself.
+    """
     if sys.platform == "linux":
         return f"/proc/{pid}/fd/2"
     elif sys.platform != "win32":
@@ -239,7 +276,11 @@ def memory_of(pid: int, family: Iterable[Process] = ()) -> int:
 
 
 class UsageMeter:
-    """Measures the CPU and memory use of processes, including all that they have started."""
+    """Measures the CPU and memory use of processes, including all that they have started.
+
+    An engine's figures thus include the programs that its tasks run. Keep one meter and call
+    `measure` regularly, because the CPU use is computed from one call to the next.
+    """
 
     def __init__(self) -> None:
         self._at_s = 0.0
@@ -280,7 +321,11 @@ def _read(name: str) -> bytes:
 
 
 def send(processes: Iterable[Process], number: int) -> list[Process]:
-    """Send a signal to those processes that are still running; return them."""
+    """Send a signal to those processes that are still running; return them.
+
+    A process is skipped if its pid has been reused since it was listed, so that the signal
+    cannot hit an unrelated program. The signal `number` 0 only tests which ones are alive.
+    """
     reached = []
     for process in processes:
         now = find(process.pid)
@@ -292,13 +337,22 @@ def send(processes: Iterable[Process], number: int) -> list[Process]:
 
 
 def wait_or_kill(processes: Collection[Process], wait_s: float) -> None:
-    """Wait for processes to exit; then kill them and their children, and wait again."""
+    """Give processes `wait_s` to exit, and then kill the rest with their descendants.
+
+    Call it after asking them to exit, as with SIGTERM, so that a program which ignores the
+    request cannot outlive its task or engine. It also waits briefly for the killed ones to
+    disappear.
+    """
     if left := _wait(processes, wait_s):
         _wait(send(ProcessTree().below(left), SIGKILL), END_GRACE_S / 2)
 
 
 def end(processes: Iterable[Process], wait_s: float = END_GRACE_S) -> None:
-    """Send SIGTERM to processes, and kill those that still run after this time."""
+    """Send SIGTERM to processes, and kill those that still run after this time.
+
+    `wait_s` is their time to clean up. This removes workers, and the programs that their tasks
+    have started, which would otherwise keep running after a map has ended.
+    """
     wait_or_kill(send(processes, signal.SIGTERM), wait_s)
 
 

@@ -31,11 +31,19 @@ class PrivateFile:
         closed_in_workers(self)
 
     def fileno(self) -> int:
-        """Return the descriptor."""
+        """Return the number of the file descriptor, as the method of a socket or file does.
+
+        A fork can thus treat this object like the sockets of parallelz when it collects the
+        descriptors that it must not keep.
+        """
         return self.fd
 
     def close(self) -> None:
-        """Close the descriptor, unless it is closed already."""
+        """Close the descriptor, unless it is closed already.
+
+        A second call is harmless, although the number may belong to another file by then. For
+        the same reason, later forks leave that number alone.
+        """
         if not self.closed:
             self.closed = True
             os.close(self.fd)
@@ -58,11 +66,19 @@ class SharedCounter:
         self.increment: Callable[[], int] = partial(os.lseek, empty_file, 1, os.SEEK_CUR)
 
     def add(self, amount: int) -> int:
-        """Add to the counter atomically, and return its new value."""
+        """Add to the counter atomically, and return its new value.
+
+        A forked worker claims the next `amount` tasks of a map this way, and no other worker
+        gets the same numbers. ``add(0)`` only reads the counter.
+        """
         return os.lseek(self.file.fd, amount, os.SEEK_CUR)
 
     def set(self, number: int) -> None:
-        """Overwrite the count, for this process and all forks that share the counter."""
+        """Overwrite the count, for this process and all forks that share the counter.
+
+        The count tells forked workers which task of a map to take next. Setting it starts the
+        numbering again, or offers a new block of tasks.
+        """
         os.lseek(self.file.fd, number, os.SEEK_SET)
 
 
@@ -70,13 +86,21 @@ def set_lock(fd: int, *, is_held: bool) -> None:
     """Lock a file, waiting if necessary, or with ``is_held=False`` unlock it.
 
     The lock is also released when the process exits.
+
+    Forked workers that reach a ``breakpoint()`` take turns with it, so that only one debugger
+    uses the terminal at a time.
     """
     if sys.platform == "linux":
         fcntl.lockf(fd, fcntl.LOCK_EX if is_held else fcntl.LOCK_UN)
 
 
 def new_pipe() -> tuple[PrivateFile, PrivateFile]:
-    """Return the ends for reading and writing of a pipe that never blocks."""
+    """Return the ends for reading and writing of a pipe that never blocks.
+
+    A forked worker wakes the program through such a pipe, and either learns of the other's exit
+    when it closes. For that to work, later forks do not keep the ends unless they are given
+    them.
+    """
     reader, writer = os.pipe()
     if sys.platform == "linux":
         os.set_blocking(reader, False)
@@ -97,7 +121,11 @@ def terminate_group_at_eof(reader: int) -> None:
 
 
 def readable_among(fds: Iterable[int], timeout_s: float) -> list[int]:
-    """Wait until pipes have data or have lost their writers; return those."""
+    """Wait until pipes have data or have lost their writers; return those.
+
+    The list is empty if `timeout_s` passes first. A program sleeps here until one of its forked
+    workers has news or exits, and a fork notices this way that the program is gone.
+    """
     found: list[int] = []
     if sys.platform == "linux":
         poller = select.poll()
@@ -108,7 +136,11 @@ def readable_among(fds: Iterable[int], timeout_s: float) -> list[int]:
 
 
 def append_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> None:
-    """Write buffers one after another, without joining them first."""
+    """Write buffers one after another, without joining them first.
+
+    A forked worker writes its results to the file `fd` this way, which saves a copy of large
+    arrays. Partial writes are continued until all bytes are written.
+    """
     left = [memoryview(each).cast("B") for each in parts if len(each)]
     while left:
         if sys.platform == "linux":
@@ -125,7 +157,11 @@ def append_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> No
 
 
 def read_into(fd: int, buffer: memoryview, position: int) -> None:
-    """Fill a buffer from a file that has enough bytes behind this position."""
+    """Fill a whole buffer with the bytes of a file from `position` on.
+
+    A program reads the results of its forked workers this way. The file's own position, which
+    the forks share, does not move. The file must have enough bytes, or the call never returns.
+    """
     if sys.platform == "linux":
         while buffer:
             count = os.preadv(fd, [buffer], position)

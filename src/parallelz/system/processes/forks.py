@@ -53,7 +53,11 @@ class Disownable(Protocol):
     """An object with threads, sockets or pipes that a forked process must not use."""
 
     def disown(self) -> None:
-        """Forget the parent's threads, sockets and pipes. This is called in the fork."""
+        """Forget the parent's threads, sockets and pipes. This is called in the fork.
+
+        The fork has none of those threads, and using or shutting down a shared socket would
+        disturb the parent's connection. `disowned_by_forks` registers an object for this call.
+        """
         ...
 
 
@@ -61,7 +65,11 @@ _living: weakref.WeakSet[Disownable] = weakref.WeakSet()
 
 
 def disowned_by_forks(owner: Disownable) -> None:
-    """Register an object whose method `disown` is called in each process forked from now on."""
+    """Register an object whose method `disown` is called in each process forked from now on.
+
+    An object such as a client can then drop the parent's threads and sockets, so that the fork
+    does not disturb the parent's connections. The registration does not keep the object alive.
+    """
     _living.add(owner)
 
 
@@ -77,7 +85,12 @@ def closed_in_workers(file: object) -> None:
 
 
 def private_descriptors() -> set[int]:
-    """Return the descriptors of the open files that `closed_in_workers` has registered."""
+    """Return the descriptors of the open files that `closed_in_workers` has registered.
+
+    These are the sockets and pipes of parallelz itself, as opposed to the user's files. A
+    forked worker must not keep them, or the process at the other end would never see them
+    close.
+    """
     return {each.fileno() for each in [*_private] if not getattr(each, "closed", False)} - {-1}
 
 
@@ -98,7 +111,11 @@ def _is_debugged() -> bool:
 
 
 def _open_files() -> set[tuple[int, int]]:
-    """Return each descriptor with its inode, because a new file may get an old number."""
+    """Return ``(descriptor, inode)`` for each file that this process has open.
+
+    Comparing two results shows which files a debugger has opened during a fork, and these must
+    stay open. The inode is needed because a new file may get an old number.
+    """
     found = set()
     for fd in open_descriptors():
         with contextlib.suppress(OSError):  # a thread of the debugger has closed it
@@ -119,7 +136,12 @@ if hasattr(os, "register_at_fork"):
 
 
 def fork() -> int:
-    """Fork this process; return the child's pid, and 0 in the child. See `FORKS_SAFELY`."""
+    """Fork this process; return the child's pid, and 0 in the child.
+
+    Unlike `os.fork`, this notes the connections that a debugger opens in the child, so that
+    they are not closed with the inherited files. Check `FORKS_SAFELY` first: on Windows this
+    raises OSError, and on macOS system libraries may crash in the child.
+    """
     if sys.platform == "win32":
         raise _no_forks()
     pid = os.fork()
@@ -202,9 +224,11 @@ def fork_program(
 
 
 def _fork_quietly() -> int:
-    """Fork without Python's warning about threads.
+    """Fork without Python's warning about threads; return the pid, or 0 in the child.
 
-    After `warnings.catch_warnings`, the program would show each of its warnings once more.
+    The user did not ask for this fork, and could do nothing about the warning. The filter is
+    inserted by hand where possible, because after `warnings.catch_warnings` the program would
+    show each of its warnings once more.
     """
     if getattr(sys.flags, "context_aware_warnings", False):
         # Inside the program's `catch_warnings`, the filters of the module are not in use.
@@ -221,7 +245,11 @@ def _fork_quietly() -> int:
 
 
 def own_frames(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield a frame and its callers, without those that a fork inherits from the program."""
+    """Yield a frame and its callers, without those that a fork inherits from the program.
+
+    A forked worker's stack still has the program's calls that led to the fork. Without this
+    cut, a worker that was forked during an import would seem to be importing forever.
+    """
     while frame is not None and frame.f_code is not fork_program.__code__:
         yield frame
         frame = frame.f_back
@@ -231,6 +259,9 @@ def call_in_fork(run: Callable[[], object]) -> bool:
     """Call a function in a fork, whose memory is then freed; return whether it has succeeded.
 
     If the system refuses another process, this one calls the function.
+
+    The function can thus examine large data without leaving allocations or other side effects
+    in this process. The call waits for the fork, and fails if `run` raises or the fork dies.
     """
     try:
         pid = _fork_quietly()
@@ -247,7 +278,11 @@ def call_in_fork(run: Callable[[], object]) -> bool:
 
 
 def wait_for(pid: int) -> int:
-    """Wait for a child process; return its exit code, as `subprocess` does."""
+    """Wait for a child process; return its exit code, as `subprocess` does.
+
+    A negative code is the signal that has killed it. The result is 0 if the code is lost,
+    because the user's program ignores SIGCHLD or has collected the child itself.
+    """
     try:
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     except ChildProcessError:  # the program ignores SIGCHLD, or has reaped it
@@ -255,7 +290,12 @@ def wait_for(pid: int) -> int:
 
 
 def send_files(channel: socket.socket, data: bytes, files: Iterable[int]) -> None:
-    """Send a message with open files to a fork."""
+    """Send a message with open files to a fork.
+
+    `channel` is a Unix socket, and the receiver gets its own copies of the descriptors `files`
+    from `receive_files`. So a process that was forked earlier, such as the one that forks
+    engines, can use files that were opened since.
+    """
     if sys.platform == "win32":
         raise _no_forks()
     socket.send_fds(channel, [data], files)
@@ -290,7 +330,11 @@ def reap_until(pid: int) -> int:
 
 
 def flush_streams() -> None:
-    """Flush the standard output and error, if they are open."""
+    """Flush the standard output and error, if they are open.
+
+    Before a fork, this keeps both processes from writing the same buffered text. After a task,
+    it makes the task's output complete. Errors of the streams are ignored.
+    """
     for stream in (sys.stdout, sys.stderr):
         try:  # noqa: SIM105 - `suppress` is slower, and this runs after each task
             stream.flush()
@@ -299,7 +343,11 @@ def flush_streams() -> None:
 
 
 def open_descriptors() -> set[int]:
-    """Return the file descriptors of this process."""
+    """Return the file descriptors of this process.
+
+    They are read from /proc, so this is only for Linux. A fork inherits all of them, and uses
+    this set to let go of the files and sockets that it should not keep open.
+    """
     listed = os.listdir("/proc/self/fd")  # with that of the listing, which is closed now
     return {int(name) for name in listed if os.path.lexists(f"/proc/self/fd/{name}")}
 

@@ -55,7 +55,12 @@ def endless_waits(pid: int, *, awake_count: int) -> list[str]:
 
 
 def handles_any(pid: int, signals: Iterable[int]) -> bool:
-    """Return whether a process has a handler for one of these signals."""
+    """Return whether a process has a handler for one of these signals.
+
+    A worker that seems deadlocked may only be waiting for a signal such as SIGALRM. If it
+    handles one, it gets more time before it is killed. The result is False if the process has
+    exited.
+    """
     with contextlib.suppress(OSError):  # it has just ended
         if caught := re.search(rb"SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_bytes()):
             return any(int(caught[1], 16) >> (number - 1) & 1 for number in signals)
@@ -132,6 +137,9 @@ def _stack_of(task: Path, mapped: list[range]) -> list[int]:
     """Return the program counter of a sleeping thread, and the machine words on its stack.
 
     `task` is the thread's folder in /proc, and `mapped` has the address ranges of this process.
+
+    The words include return addresses, which reveal the library that runs the thread, and so
+    whether a fork would hang.
     """
     give_up_s = time.monotonic() + _SPIN_MAX_S
     while (fields := (task / "syscall").read_text().split()) == ["running"]:

@@ -14,6 +14,9 @@ def lower_priority(niceness: int) -> None:
     """Make this process yield to others on a busy host.
 
     On Windows it stays as it is, because a lower class gets hardly any time on busy cores.
+
+    Background services such as the dashboard call it, so that they take no CPU time from tasks.
+    `niceness` is the amount for `os.nice`.
     """
     if sys.platform != "win32":
         with contextlib.suppress(OSError):
@@ -37,7 +40,11 @@ def restart_with(variables: Mapping[str, str]) -> None:
 
 
 def user_name() -> str:
-    """Return the name of this user in the system, because the environment may be wrong."""
+    """Return the name of this user in the system, because the environment may be wrong.
+
+    A batch system is asked for the jobs of this name, so a stale ``$USER`` would hide them. In
+    a container without an entry for the user, the result is the numeric id.
+    """
     if sys.platform == "win32":
         return os.getlogin()
     else:
@@ -50,7 +57,11 @@ def user_name() -> str:
 
 
 def has_desktop() -> bool:
-    """Return whether a program that this process starts can open a window."""
+    """Return whether a program that this process starts can open a window.
+
+    It cannot on Linux without a display, as in a plain SSH session. The dashboard then opens no
+    browser, because a text browser would take over the terminal.
+    """
     display = os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
     return sys.platform != "linux" or bool(display)
 

@@ -29,7 +29,12 @@ if sys.platform == "win32":
     WAIT_MAX_S = 0.1
 
     def signal_main_thread(number: int) -> None:
-        """Make the main thread run the handler of a signal."""
+        """Make the main thread run the handler of a signal.
+
+        Another thread of an engine interrupts the running task this way. Windows has no real
+        signals, so this imitates one, and wakes the main thread if it sleeps or is in a wait
+        that `wakers` can end.
+        """
 
         _thread.interrupt_main(signal.Signals(number))
         internals.interrupt_sleep()
@@ -37,7 +42,12 @@ if sys.platform == "win32":
             wake()
 
     def signal_self(number: int) -> None:
-        """Send a signal to this process; one that the system lacks does nothing."""
+        """Send a signal to this process; one that the system lacks does nothing.
+
+        An engine does this when a client asks to signal it. Windows has no real signals, so
+        this runs the handler in the main thread, or ends the process if the signal has its
+        default action.
+        """
         if number not in signal.valid_signals():
             return
         if signal.getsignal(number) == signal.SIG_DFL:
@@ -46,7 +56,11 @@ if sys.platform == "win32":
             signal_main_thread(number)
 
     def kill_self() -> None:
-        """End this process as if it had crashed."""
+        """End this process as if it had crashed.
+
+        No cleanup runs. An MPI engine that should restart exits this way, so that mpiexec ends
+        all ranks and they are replaced.
+        """
         _terminate(9)
 
     def _terminate(number: int) -> None:
@@ -66,15 +80,27 @@ else:
     """How long the main thread may wait for a socket or lock if Ctrl-C is to reach it."""
 
     def signal_main_thread(number: int) -> None:
-        """Make the main thread run the handler of a signal."""
+        """Make the main thread run the handler of a signal.
+
+        Another thread of an engine interrupts the running task this way. The signal goes to
+        that very thread, so it also ends a blocking call there, such as `time.sleep`.
+        """
         signal.pthread_kill(threading.main_thread().ident or 0, number)
 
     def signal_self(number: int) -> None:
-        """Send a signal to this process; 0 does nothing."""
+        """Send a signal to this process; 0 does nothing.
+
+        An engine does this when a client asks to signal it. A client also does, to let a signal
+        such as SIGTERM take effect after its own cleanup.
+        """
         os.kill(os.getpid(), number)
 
     def kill_self() -> None:
-        """End this process as if it had crashed."""
+        """End this process as if it had crashed.
+
+        No cleanup runs. An MPI engine that should restart exits this way, so that mpiexec ends
+        all ranks and they are replaced.
+        """
         signal_self(signal.SIGKILL)
 
     def call_in_children(function: Callable[[], object]) -> None:
@@ -96,6 +122,10 @@ else:
 
 
 def die_by(number: int) -> None:
-    """End this process so that its parent sees a signal as the cause; in the main thread."""
+    """End this process by the default action of a signal. Call it in the main thread.
+
+    The parent then sees that signal as the cause, and not an exit code. After
+    KeyboardInterrupt, for example, a fork dies by SIGINT, as Python itself would.
+    """
     signal.signal(number, signal.SIG_DFL)
     signal_self(number)

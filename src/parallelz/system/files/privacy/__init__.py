@@ -36,7 +36,12 @@ def make_private_dir(path: Path, *, parents: bool = False, exist_ok: bool = Fals
 
 
 def new_private_dir(prefix: str, parent: str | Path | None = None) -> Path:
-    """Create a private directory with a new name; by default, among the temporary files."""
+    """Create a private directory with a new name; by default, among the temporary files.
+
+    Return its absolute path, whose name is `prefix` and random digits. Only this user can
+    access it, so files can be prepared there before they get their real name. The caller must
+    remove it.
+    """
     path = Path(parent or tempfile.gettempdir(), prefix + os.urandom(6).hex()).absolute()
     make_private_dir(path)
     return path
@@ -57,7 +62,12 @@ def ignores_permissions(directory: Path) -> bool:
 
 
 def is_private(directory: Path, *, may_be_read: bool = False) -> bool:
-    """Return whether a directory is this user's, is no link, and is closed to others."""
+    """Return whether a directory is this user's, is no link, and is closed to others.
+
+    Check this before loading pickles or keys from the directory, because another user who can
+    write there could run code as this one. With `may_be_read`, others may read it, as long as
+    they cannot write. A missing directory gives False.
+    """
     try:
         if not stat.S_ISDIR(directory.lstat().st_mode):
             return False

@@ -6,7 +6,11 @@ from typing import NamedTuple
 
 
 class Access(NamedTuple):
-    """The owner and the permissions of a file. Administrators do not count as others."""
+    """The owner and the permissions of a file. Administrators do not count as others.
+
+    It has the same form on POSIX and on Windows, so that one check can refuse a file with keys
+    or pickles that other users could read or change, and say why.
+    """
 
     is_ours: bool
     is_administrators: bool
@@ -17,5 +21,9 @@ class Access(NamedTuple):
 
     @property
     def has_trusted_owner(self) -> bool:
-        """Whether it belongs to this user or the administrator."""
+        """Whether it belongs to this user or the administrator.
+
+        Any other owner could have written anything into the file, whatever its permissions are.
+        So a connection file or a history with such an owner is refused.
+        """
         return self.is_ours or self.is_administrators

@@ -143,13 +143,21 @@ def _grants(address: int | None) -> Iterator[tuple[str, int]]:
 
 
 def make_directory(path: Path) -> None:
-    """Create a private directory."""
+    """Create a directory that other users can neither read nor change.
+
+    The permissions are set in the same call, so there is no moment in which others could get at
+    the keys or pickles that it will hold. Raise OSError if it exists or its parent is missing.
+    """
     if not _CreateDirectory(os.fspath(path), byref(private_attributes())):
         raise win32.last_error(path)
 
 
 def close_to_others(directory: Path) -> None:
-    """Make a directory private, with all that has inherited its permissions."""
+    """Make a directory private, with all that has inherited its permissions.
+
+    Only this user and the system keep access. This repairs the folders of a profile that hold
+    logs and keys, if other users can enter them.
+    """
     entries, what = LPVOID(), _DACL | _PROTECTED_DACL
     descriptor = private_attributes().descriptor
     if not _GetDacl(descriptor, byref(BOOL()), byref(entries), byref(BOOL())):
@@ -162,12 +170,20 @@ forbid_writing = close_to_others
 
 
 def command_to_close(file: Path) -> str:
-    """Return the shell commands that make a file private, in backticks for a message."""
+    """Return the shell commands that make a file private, in backticks for a message.
+
+    When parallelz refuses a connection file or a history because other users have access to it,
+    the error tells the user to run this.
+    """
     return _commands(file, "/reset", "F")
 
 
 def command_to_protect(directory: Path) -> str:
-    """Return the shell commands that stop others from writing in a directory, in backticks."""
+    """Return the shell commands that stop others from writing in a directory, in backticks.
+
+    Saved maps and cached results are not loaded from a directory that others can change,
+    because a pickle can run code. The error tells the user to run this.
+    """
     return _commands(directory, "/reset /t", "(OI)(CI)F")
 
 

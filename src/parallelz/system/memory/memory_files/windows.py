@@ -26,7 +26,12 @@ _DeviceIoControl = win32.function(
 
 
 def new_memory_file(name: str) -> int:
-    """Return the descriptor of a new temporary file."""
+    """Return the descriptor of a new temporary file.
+
+    It stands in for Linux's files in memory, which hold data such as an engine's output so that
+    the parent can read it after a crash. The file is private, its name begins with `name`, and
+    it vanishes with its last handle.
+    """
     path = os.path.join(tempfile.gettempdir(), f"{name}-{os.urandom(8).hex()}")
     with open(path, "xb", opener=files.open_fd):  # which makes it private
         fd = os.open(path, os.O_RDWR | os.O_BINARY | os.O_TEMPORARY)
@@ -35,7 +40,11 @@ def new_memory_file(name: str) -> int:
 
 
 def reserve(fd: int, nbytes: int, /) -> None:
-    """Do nothing: `mmap` extends a file by itself, and `os.ftruncate` would write zeros."""
+    """Do nothing: `mmap` extends a file by itself, and `os.ftruncate` would write zeros.
+
+    On POSIX, this function grows a temporary file to `nbytes`, so that it can be mapped into
+    memory. This version exists so that callers need not check the system.
+    """
 
 
 def free_range(fd: int, start: int, end: int) -> None:
@@ -47,7 +56,11 @@ def free_range(fd: int, start: int, end: int) -> None:
 
 
 def free_from(fd: int, start: int) -> None:
-    """Do nothing, because a mapped file cannot shrink. Its pages can leave for the disk."""
+    """Do nothing, because a mapped file cannot shrink. Its pages can leave for the disk.
+
+    On POSIX, this function releases the memory of a temporary file from the offset `start` on,
+    once that data is not needed. This version exists so that callers need not check the system.
+    """
 
 
 def appender_of(fd: int) -> int:
@@ -62,6 +75,11 @@ def appender_of(fd: int) -> int:
 
 
 def _ask(fd: int, code: int, data: bytes = b"") -> None:
-    """Send a control code that saves disk space, and ignore it if that is not supported."""
+    """Send a control code that saves disk space, and ignore it if that is not supported.
+
+    `code` is for ``DeviceIoControl``, with `data` as its input. It marks the temporary file
+    `fd` as sparse, or frees a range of it. The file works without either, and only takes more
+    space.
+    """
     handle, count = msvcrt.get_osfhandle(fd), ctypes.byref(DWORD())
     _DeviceIoControl(handle, code, data or None, len(data), None, 0, count, None)
