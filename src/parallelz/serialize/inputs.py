@@ -27,7 +27,12 @@ _MISSING = object()
 
 @dataclass(frozen=True, slots=True)
 class TaskInput:
-    """A placeholder for results of other tasks; it unpickles to their values."""
+    """A placeholder for results of other tasks; it unpickles to their values.
+
+    If an argument is a result that is not ready, the client pickles this in its place, and need
+    not wait for it. The values come to the engine with the task, as its numbered inputs. This
+    stands for `count` of them from index `first` on, combined as `how` says.
+    """
 
     first: int  # index of the first one in `TaskOptions.inputs`
     count: int
@@ -38,7 +43,11 @@ class TaskInput:
 
 
 class _Inputs:
-    """The results of other tasks that a task has among its arguments, unpickled on demand."""
+    """The results of other tasks that a task has among its arguments, unpickled on demand.
+
+    They arrive on the engine as separate pickles, and placeholders in the arguments ask for
+    them by number. Each is unpickled only once, so a result that occurs twice stays one object.
+    """
 
     def __init__(self, pickled: Sequence[PickledInput]) -> None:
         self._pickled = pickled

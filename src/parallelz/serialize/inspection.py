@@ -26,7 +26,12 @@ def goes_by_value(module_name: str | None) -> bool:
 
 
 def is_importable(code: FunctionType | type) -> bool:
-    """Return whether another process can get this function or class by importing its module."""
+    """Return whether another process can get this function or class by importing its module.
+
+    If so, a pickle needs only its name. Otherwise its code must be sent, as for a lambda, a
+    nested function, anything defined in the script, or a module that is registered to go by
+    value.
+    """
     if code.__module__ in MAIN_MODULES or goes_by_value(code.__module__):
         return False
     module = sys.modules.get(code.__module__)
@@ -39,13 +44,21 @@ def is_importable(code: FunctionType | type) -> bool:
 
 
 def is_sent_by_value(code: Any) -> bool:  # noqa: ANN401 - a function or class
-    """Return whether the receiver cannot import a function or class."""
+    """Return whether a function or class must be pickled with its code, not just its name.
+
+    That is so if the receiver cannot import it, as for a lambda or anything defined in the
+    script. Built-in types never are.
+    """
     is_built_in = isinstance(code, type) and code.__module__ == "builtins"
     return not (is_built_in or is_importable(code))
 
 
 def globals_of(function: FunctionType) -> dict[str, Any]:
-    """Return the globals of a function, after completing the lazy imports that it reads."""
+    """Return the globals of a function, after completing the lazy imports that it reads.
+
+    After ``lazy import numpy``, the global is a placeholder until its first use. Code that
+    pickles or inspects the function's globals needs the real module instead.
+    """
     if LAZY_IMPORTS:
         facts = facts_of(function.__code__)
         resolve_imports(function.__globals__, facts.global_names, facts.words)
@@ -53,7 +66,11 @@ def globals_of(function: FunctionType) -> dict[str, Any]:
 
 
 def submodules_of(module: ModuleType, code: CodeType) -> list[str]:
-    """Return the imported submodules of `module` that the code may use as attributes."""
+    """Return the names of the imported submodules of `module` that the code may use.
+
+    Code such as ``xml.dom.Node`` reads only the global ``xml``, and importing that alone does
+    not load ``xml.dom``. So the receiver of the function must import these, too.
+    """
     words = facts_of(code).words
     start = len(module.__name__) + 1
     names = list(sys.modules)
@@ -66,9 +83,11 @@ def submodules_of(module: ModuleType, code: CodeType) -> list[str]:
 
 @functools.lru_cache(maxsize=256)
 def _inside_package(package: str, _count: int, _last: str) -> tuple[str, ...]:
-    """Return the names of the imported modules in a package.
+    """Return the names of the imported modules in a package, such as "xml.dom" for "xml".
 
-    `_count` and `_last` describe `sys.modules`, and only make the cache miss after an import.
+    The result is cached, because searching `sys.modules` for each pickled function would be
+    slow. `_count` and `_last` are its length and its last key, and only make the cache miss
+    after an import.
     """
     prefix = package + "."
     return tuple(name for name in list(sys.modules) if name.startswith(prefix))

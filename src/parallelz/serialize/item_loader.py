@@ -45,7 +45,12 @@ Loaded = tuple[object, ...] | list[Any] | None
 
 
 def all_bytes(items: Items) -> list[bytes] | None:
-    """Return a slice's pickles as a list of bytes; None if one needs a frame of its own."""
+    """Return the pickles of a batch of calls or results as bytes; None if any is large.
+
+    Small pickles can be joined and unpickled together, which is faster. A large one has a frame
+    of its own, which should not be copied, so with None the caller loads the items from their
+    frames.
+    """
     if isinstance(items, Pickles) and items.nbytes >= len(items) * INLINE_BYTES_MAX:
         return None  # without a copy of them
     each = [*items]
@@ -76,7 +81,12 @@ def load_items(items: Sequence[bytes], head: bytes = b"") -> list[Any]:
 
 
 def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
-    """Unpickle many pickles that all begin with `start`, and belong behind `head`."""
+    """Unpickle many small calls or results that use the same classes, all at once.
+
+    Each of the `items` begins with `start`, and belongs behind `head`, which names the classes.
+    If they are small enough, they are joined into one pickle of a list, so that the classes are
+    loaded only once.
+    """
     whole = head + start
     if _is_worth_joining(whole, items):
         bodies = map(itemgetter(slice(len(start), -len(pickle.STOP))), items)
@@ -116,8 +126,11 @@ def _groups(items: Items, first: int, count: int) -> Iterator[Items]:
 def number_arguments(items: Numbers | RangeCalls) -> tuple[Iterator[Any], bool]:
     """Return an iterator over the arguments of calls that have only numbers, and a flag.
 
-    If the flag is True, each element is the only argument of a call. If it is False, each is a
-    tuple of arguments.
+    Such calls arrive as a range or as packed numbers, so an engine can loop over very short
+    tasks without unpickling anything.
+
+    If the flag is True, each element is the only argument of a call: ``f(x)``. If it is False,
+    each is a tuple of arguments: ``f(*x)``.
     """
     if isinstance(items, RangeCalls):
         return iter(items.numbers), True
@@ -166,7 +179,11 @@ def _loaded_ahead(group: Items) -> list[Loaded]:
 
 
 def _call_in(item: Buffer) -> object:
-    """Unpickle one call, or return None if it may contain a `Reference`."""
+    """Unpickle the arguments of one task, or return None if they may contain a `Reference`.
+
+    A reference stands for a variable on the engine, and must be replaced by its value. None
+    leaves such a call to the caller's slower path, which does that.
+    """
     pickled, buffers = payload.pickle_in(*payload_of(item))
     if not _is_inert(pickled) and may_mention_reference(bytes(pickled)):
         return None
@@ -195,9 +212,11 @@ def _names_only_libraries(prefix: bytes) -> bool:
 
 
 def _each_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
-    """Return an iterator that unpickles each item when it is asked for.
+    """Return an iterator that unpickles each call of a batch only when it is asked for.
 
-    All `items` begin with `start`, and belong behind `head`, which has their classes.
+    Unpickling may run the user's code, which must count for the right task. All `items` begin
+    with `start`, and belong behind `head`, which has their classes. Small items share one
+    unpickler, so that these classes are loaded only once.
     """
     loaded: Iterator[Any] = map(pickle.loads, map(head.__add__, items))
     whole, holders = head + start, 0

@@ -100,14 +100,17 @@ Pickled = bytes | list[Frame]
 def dump_flat(
     calls: Sequence[Call], earlier: ItemPickler | None = None, watched: Set[int] = frozenset()
 ) -> list[bytes] | None:
-    """Pickle calls with numbers and short strings, or containers of these; otherwise None.
+    """Pickle each of a map's calls in one fast pass, if all are simple; else return None.
 
-    Such values have no cycles, so they need neither a memo nor any rules. The exceptions are a
-    container that occurs twice in one call, which must stay one object, and `watched` ones.
+    Simple calls have only numbers and short strings, or containers of these. Such values have
+    no cycles, so they need neither a memo nor any rules. The exceptions are a container that
+    occurs twice in one call, which must stay one object, and those whose ids are in `watched`.
+    With None, the caller must use a slower pickler.
 
     With the pickler of `earlier` calls, there may be numpy's numbers and small arrays among
     these values, or each call has one object with such attributes instead, as a set of
-    parameters does. Then the items need the head of that pickler.
+    parameters does. Then the items need the head of that pickler, the prefix that names their
+    classes.
     """
     if any(map(itemgetter(2), calls)):
         return None
@@ -159,7 +162,12 @@ def _dump_objects(
 
 
 def _are_simple(values: list[Any], types: set[type]) -> bool:
-    """Return whether `types` are all simple, and the strings among `values` are short."""
+    """Return whether the values are only numbers, strings and the like, with little text.
+
+    Such values contain no other objects, so calls with them can be pickled in one fast pass.
+    `types` are their types that remain to be checked. The limit is on the total length of the
+    strings.
+    """
     texts = filter(str.__instancecheck__, values) if str in types else ()
     return types <= SIMPLE_TYPES and sum(map(len, texts)) <= _FLAT_LENGTH_MAX
 
@@ -257,10 +265,11 @@ class ItemPickler:
             return self._dump_as_large(item) if self._is_for_small else None
 
     def reducers_for(self, types: set[type]) -> dict[type, Any]:
-        """Return the reducers with which `dump_flat` can pickle objects of these types.
+        """Return, by type, the functions that reduce these objects for `dump_flat`.
 
-        They exist for numpy's numbers and small arrays. The dict is empty if any type lacks
-        one, or if `head` does not yet have all classes that were met.
+        That is the fast path, which pickles many simple calls in one pass. With these reducers,
+        it can also take numpy's numbers and small arrays. The dict is empty if any type lacks
+        one, or if the common prefix (`head`) does not yet have all classes that were met.
         """
         table = {kind: _FLAT_REDUCERS.get(self._rules.types.get(kind)) for kind in types}
         return table if self._is_settled and None not in table.values() else {}
@@ -268,8 +277,12 @@ class ItemPickler:
     def memo_for(self, values: list[Any], table: dict[type, Any]) -> dict[int, Any] | None:
         """Return the pickle memo with which `dump_flat` can refer to the classes in `head`.
 
-        `table` is from `reducers_for`. Return None if an array among `values` is watched,
-        occurs twice, or is not small and numeric.
+        That fast path pickles many simple calls in one pass. With this memo, they do not each
+        name numpy's classes, which their common prefix (`head`) has already.
+
+        `values` are the arguments, and `table` is from `reducers_for`. Return None to rule out
+        the fast path if an array among them is watched, occurs twice, or is not small and
+        numeric.
         """
         arrays: list[Array] = []
         if (kind := array_type()) in table:
@@ -283,7 +296,11 @@ class ItemPickler:
     def places_of(self, types: set[type]) -> dict[type, int]:
         """Return the index of each of these classes in pickle's memo, as `head` fills it.
 
-        The dict is empty unless all are there, and pickle saves only their objects'
+        `head` is the common prefix of the items' pickles. With the index, an object can be
+        written as fixed bytes around the pickle of its attributes, which is faster than
+        pickling it whole.
+
+        The dict is empty unless all classes are there, and pickle saves only their objects'
         ``__dict__``.
         """
         memo, rules = self._memo, self._rules
@@ -293,7 +310,11 @@ class ItemPickler:
 
     @property
     def _is_settled(self) -> bool:
-        """Whether `head` has all classes and functions that the pickles so far refer to."""
+        """Whether the common prefix (`head`) has all classes and functions met so far.
+
+        Only then may the shortcuts that write items as fixed bytes be used, because they refer
+        to a class by its place in that prefix.
+        """
         return self._settled_count == len(self._rules.code)
 
     def _dump_object(self, obj: object) -> bytes | None:
@@ -351,7 +372,12 @@ class ItemPickler:
         return made
 
     def _prepare_numbers(self, kind: type) -> None:
-        """Enable the shortcut of `dump` for results of this type, if it is a numpy number."""
+        """Let `dump` write results of this type without pickle, if they are numpy numbers.
+
+        A result such as a ``numpy.float64`` is then only packed between fixed bytes, which is
+        faster. Those bytes refer to its class in the common prefix (`head`), so this takes
+        effect only once the prefix has that class.
+        """
         if not self._is_for_small:  # the head has no prefix; until then, that only grows
             self._number_type = None
         elif self._has_head and self._is_settled and id(kind) in self._memo:
@@ -361,7 +387,11 @@ class ItemPickler:
                     self._number_type, self._pack_number = kind, pack
 
     def _take_written(self) -> bytes:
-        """Return a pickle that was not written in one part; raise if it is too large."""
+        """Return the last item's pickle as one bytes object, and empty the output.
+
+        A larger pickle is written in several pieces, or into a file in memory. Raise
+        `PicklingError` if it is too large to travel with other items.
+        """
         if sum(map(len, self._parts)) > ITEM_BYTES_MAX:
             raise pickle.PicklingError
         stream, file = b"".join(self._parts), self._file
@@ -384,7 +414,11 @@ class ItemPickler:
         self._rules.item = None
 
     def _dump_as_large(self, item: object) -> Pickled | None:
-        """Pickle an item with protocol 5, which has buffers, and keep that for later items."""
+        """Pickle an item again with protocol 5, after the format for small items has failed.
+
+        That protocol passes large arrays as separate buffers, without copying them. Later items
+        are likely to be similar, so they use it, too. Return None if this fails as well.
+        """
         self._is_for_small, self._settled_count = False, -1
         if self._file is None:  # it refuses to grow, so that no item is copied in vain
             self._file = private_memory(ITEM_BYTES_MAX)
@@ -423,14 +457,23 @@ class _Rules:
         protocol: int,
         on_buffer: Callable[..., None] | None = None,
     ) -> pickle.Pickler:
-        """Return a pickler that follows these rules."""
+        """Return a pickler that writes to `file`, and asks this object how to reduce values.
+
+        All such picklers share what was found out about each type, so a map's items do not pay
+        for that again. `on_buffer` gets the out-of-band buffers of protocol 5, such as the
+        memory of arrays.
+        """
         self._protocol = max(self._protocol, protocol)
         pickler = _Pickler(file, protocol, buffer_callback=on_buffer)
         pickler.reducer_override = self._reduce  # type: ignore[method-assign]
         return pickler
 
     def without_memo(self, code: object) -> bytes:
-        """Pickle a class or function without using pickle's memo, as a prefix requires."""
+        """Pickle a class or function for the prefix that many items' pickles have in common.
+
+        The items refer to each class by its index in pickle's memo, which the prefix assigns.
+        So this pickle must not make memo entries of its own.
+        """
         file = io.BytesIO()
         pickler = self.pickler(file, PLAIN_PROTOCOL)
         pickler.fast = True
@@ -502,7 +545,11 @@ def _reduce_as_item(number: Array) -> tuple[object, ...]:
 
 
 def _is_ordinary(kind: type) -> bool:
-    """Return whether pickle would take nothing but the `__dict__` of a class's objects."""
+    """Return whether pickle would take nothing but the `__dict__` of a class's objects.
+
+    That excludes slots, fields in C, and hooks such as ``__getstate__``. The items of a map
+    with such a class can be pickled by a shortcut, from their attributes alone.
+    """
     members: ChainMap[str, object] = ChainMap(*map(vars, kind.__mro__[:-1]))  # type: ignore[arg-type]
     return (
         kind.__basicsize__ == _Rules.__basicsize__  # it has no fields in C
@@ -512,7 +559,11 @@ def _is_ordinary(kind: type) -> bool:
 
 
 def _reduce_ordinary(obj: object) -> str | tuple[Any, ...]:
-    """Return what `__reduce_ex__` would, without its search for hooks of the class."""
+    """Return how pickle rebuilds an ordinary object: from its class and its ``__dict__``.
+
+    `__reduce_ex__` gives the same, but searches the class for hooks such as ``__getstate__``
+    for each object. The class is known to have none, so this saves time for each item of a map.
+    """
     if "__getstate__" in (state := obj.__dict__) or "__reduce_ex__" in state:
         return obj.__reduce_ex__(4)
     return copyreg.__newobj__, (type(obj),), state or None  # type: ignore[attr-defined]

@@ -34,12 +34,21 @@ Body = tuple[Nested, Nested]
 
 
 def nested(pickled: payload.Payload) -> Nested:
-    """Return a payload in a form that can be pickled without copying its buffers."""
+    """Return a pickle and its buffers in a form that can be put inside another pickle.
+
+    That is needed when a pickled function is wrapped with its initializers, for example. The
+    buffers become read-only memoryviews, so that large arrays are not copied.
+    """
     return pickled.data, [memoryview(view_of(each)).toreadonly() for each in pickled.buffers]
 
 
 class Step(NamedTuple):
-    """One initializer or persistent `push`, which an engine runs before the client's tasks."""
+    """One initializer or persistent `push`, which an engine runs before the client's tasks.
+
+    Steps travel with the function of each task, so an engine that joins later can set itself
+    up, too. It runs only those that it lacks. `body` has the pickled function and arguments of
+    the step, and `skipped` the engines that it is not meant for.
+    """
 
     number: int  # increases with each step of a client
     title: str  # for messages, such as "the initializer load"

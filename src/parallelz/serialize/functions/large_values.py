@@ -52,10 +52,11 @@ class LargeValues:
         return self._unchanged(key, pickled) or self._new(key, pickled)
 
     def of_frames(self, frames: Payload) -> Definition:
-        """Return the definition for a group of a pickle's buffers, reusing an equal one.
+        """Return a group of a large pickle's buffers with its digest; reuse an equal one.
 
-        No object identifies these buffers, so a sample of their bytes finds the earlier
-        definition.
+        If a loop maps ``partial(f, table, step)``, the pickle differs each time, but the buffer
+        with the table is neither hashed nor sent again. No object identifies these buffers, so
+        a sample of their bytes finds the earlier group.
         """
         first = view_of(frames.buffers[0]).cast("B")
         step = first.nbytes // SAMPLE_LENGTH | 1  # odd, so that it meets each byte of numbers
@@ -72,9 +73,11 @@ class LargeValues:
         return self._unchanged(key, pickled) or self._new(key, pickled)
 
     def of_unchanged_argument(self, value: object, pickled: Payload) -> Definition | None:
-        """Return the definition of an argument, or None if it has changed since it was sent.
+        """Return a large argument's pickle with its digest, or None if it has changed.
 
-        A program that changes an array between calls will probably do so again, and then a copy
+        `pickled` is the present pickle of `value`, which is compared with the one sent earlier,
+        if any. Under its digest, an argument is sent only once for many calls. But a program
+        that changes an array between calls will probably do so again, and then keeping a copy
         is useless.
         """
         key = (ARGUMENT, id(value))
@@ -83,7 +86,11 @@ class LargeValues:
         return self._unchanged(key, pickled)
 
     def forget_argument(self, value: object) -> None:
-        """Forget what was sent under this argument's id, which was that of another object."""
+        """Forget what was sent under this argument's id, which was that of another object.
+
+        Python reuses the ids of freed objects. Without this, a new argument would be compared
+        with the old one's pickle, and seem to have changed since it was sent.
+        """
         self._sent.pop((ARGUMENT, id(value)), None)
 
     def _unchanged(self, key: tuple[str, int], pickled: Payload) -> Definition | None:

@@ -68,11 +68,19 @@ from parallelz.serialize.reducers.table import StandIn, made_by
 
 
 class PartPlaceholder(Protocol):
-    """A placeholder for a pickle sent as a part; unpickled as a function that loads it."""
+    """A stand-in for a large value whose pickle is sent separately from its function or call.
+
+    That separate pickle (a *part*) goes to each engine only once. The main pickle holds this
+    placeholder, which unpickles as a function that loads the value.
+    """
 
     @property
     def digest(self) -> Digest:
-        """The digest that names the separately sent pickle."""
+        """The digest that names the separately sent pickle.
+
+        It also serves as the version of the value, under which an engine keeps its unpickled
+        copy.
+        """
         ...
 
 
@@ -86,7 +94,11 @@ _MEMO_REFERENCE = re.compile(
 
 
 class _Pickle:
-    """The pickle of one value, which several `Graph` objects for that value can reuse.
+    """The pickle of one global or large argument, with a list of its mutable objects.
+
+    Through that list, other pickles can refer to objects inside the value. Several `Graph`
+    objects for the value, which differ in how engines keep it, reuse this, so that it is
+    pickled only once.
 
     Parameters
     ----------
@@ -130,9 +142,10 @@ class _Pickle:
 def _other_members(known: Members, pickler: pickle.Pickler, file: io.BytesIO) -> list[object]:
     """Return the mutable objects that a pickler has read, apart from the `known` ones.
 
-    Equal values give the same order. The memo is ordered by addresses, so the objects are
-    sorted by how the pickler refers to them. `file` is the pickler's file, and is left as it
-    was.
+    This finds what lies inside objects that only pickling can look into, so that other pickles
+    can refer to it by its index. Equal values must give equal pickles, and so the same order.
+    The memo is ordered by addresses, so the objects are sorted by how the pickler refers to
+    them. `file` is the pickler's file, and is left as it was.
     """
     read = objects_read_by(pickler)
     are_new = map(operator.not_, map(known.__contains__, map(id, read)))
@@ -189,25 +202,40 @@ class Graph(Variable):
         return dict(zip(self.own, itertools.count()))
 
     def links_for(self, members: Members) -> list[Link]:
-        """Pair each of `members` that lies inside this value with a stand-in that finds it."""
+        """Pair each of `members` that lies inside this value with a stand-in that finds it.
+
+        `members` are the mutable objects of something else that is being pickled, by id. With
+        the stand-ins in their place, that pickle refers into the engine's copy of this value,
+        so the shared objects do not arrive twice.
+        """
         common = sorted((self._numbers[key], key) for key in self.own.keys() & members.keys())
         return [(members[key], self.link(number)) for number, key in common]
 
     def link(self, number: int | None = None) -> object:
         """Return a stand-in that is unpickled as this value's mutable object `number`.
 
-        With None, it is unpickled as the whole value.
+        Another pickle holds it instead of a copy of that object, so that an optimizer still
+        refers to the weights inside its model on the engine. With None, it is unpickled as the
+        whole value.
         """
         return made_by(_member, self, number)
 
     @property
     def is_large(self) -> bool:
-        """Whether the value is large enough to be sent separately from its function."""
+        """Whether the value is large enough to be sent separately from its function.
+
+        An engine then gets it only once, instead of inside the pickle of each function that
+        reads it.
+        """
         return self.pickled.nbytes > VALUE_BYTES_MAX
 
     @property
     def object_bytes(self) -> int:
-        """The size of the pickle without the memory of large arrays."""
+        """The size of the value's pickle without the memory of large arrays.
+
+        It estimates what a copy of the value for each task costs, so that the user can be
+        warned if a map copies too much.
+        """
         return len(self.pickled.data) or size_of(self.pickled.buffers[0])
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -321,10 +349,11 @@ class Splitter:
     def _survey(
         self, obj: object, stubs: Sequence[Link], known: Sequence[Summary]
     ) -> tuple[Payload | None, Members]:
-        """Pickle an object once, to find its mutable objects; return the pickle and those.
+        """Pickle a function or call on trial; return the pickle and its mutable objects.
 
-        `stubs` pair some objects in it with stand-ins. The `known` large values are not read,
-        and if there are any, the pickle is None.
+        This first pass collects the global values, and shows which objects the rest shares with
+        them. `stubs` pair some objects in it with stand-ins. The `known` large values are not
+        read, because their summaries list their objects; if there are any, the pickle is None.
         """
         memo: list[object] = []
         if known:
@@ -338,9 +367,11 @@ class Splitter:
         return payload.dump(obj, self, links=stubs, memo=memo), members_in(memo)
 
     def _reset_classes(self) -> bool:
-        """Reset on engines each class that a since redefined function may have changed.
+        """Make engines reset each class that a since redefined function may have changed.
 
-        Return whether any class was reset.
+        If a task has changed a class attribute, such as a counter or a memo, the edited version
+        of its function should start from the program's values again. Return whether any class
+        was reset, in which case the caller must pickle the function once more.
         """
         variables, functions = self._variables, without_unused_methods(self._functions)
         named = (
@@ -363,7 +394,15 @@ class Splitter:
         self._functions[function] = None
 
     def value(self, value: object, *, is_of_main: bool) -> object:
-        """Return the stand-in for a global value; raise if it cannot be pickled."""
+        """Return what to pickle in place of a global value that a function reads.
+
+        A large or mutable value gets a stand-in for its own pickle, so that all functions on an
+        engine can share one copy. One that forked workers have inherited gets a reference, and
+        a small constant is returned itself. The first pass of `dump` only collects the values.
+
+        `is_of_main` says whether it is a global of the user's script. Raise an error if the
+        value cannot be pickled.
+        """
         if id(value) not in self._copied and (found := inherited.reference(value)):
             self._inherited[id(value)] = found.members
             return found.as_global()
@@ -386,10 +425,15 @@ class Splitter:
         is_shared: bool = False,
         reset: int = 0,
     ) -> Graph:
-        """Pickle one value separately as a `Graph`, or return the one made earlier.
+        """Pickle one global or argument separately as a `Graph`, or reuse the earlier one.
 
-        `bases` are the graphs that it shares objects with. `Graph` explains the other
-        arguments.
+        With a pickle of its own, a value can be sent once and serve many functions or calls.
+        `bases` are the graphs that it shares objects with, and refers to instead of copying
+        them.
+
+        `is_copy` gives each task its own copy. `is_shared` keeps its arrays writable, because
+        other objects refer to them. Another `reset` number changes the pickle, so that engines
+        replace a copy that tasks have changed.
         """
         is_shared = (is_shared or id(value) in self.held) and payload.may_have_bare_arrays(
             value
@@ -427,7 +471,11 @@ class Splitter:
     def _connected(self, waiting: list[Members]) -> set[int]:
         """Return the ids of the values that share mutable objects with those in `waiting`.
 
-        Values that are connected only through other values count, too. This empties `waiting`.
+        Such globals must be treated alike: if a task gets a copy of one, it needs copies of
+        all, or a shared object would become two. Values that are connected only through other
+        values count, too.
+
+        Each entry of `waiting` has mutable objects by their ids. This empties that list.
         """
         values, found = self._values, set[int]()
         while waiting:
@@ -440,16 +488,19 @@ class Splitter:
     def _link(
         self, common: Members, carried: Sequence[object], copies: set[int], place: PartMaker
     ) -> dict[int, Graph]:
-        """Pickle the collected values so that they keep the objects that they share.
+        """Pickle the collected values again, so that the objects they share stay shared.
 
-        Return their graphs by the ids of the values. `carried` is the data that each task gets
-        a copy of, and `copies` has the ids of the values that must be copied, too. `place`
-        decides whether a graph is sent separately.
+        Each global or large argument has a pickle of its own (a graph). Where two contain the
+        same object, as a model and its optimizer do, the later pickle refers into the earlier
+        one instead of holding a copy. Return the graphs by the ids of the values.
+
+        `carried` is the data that each task gets a copy of, and `copies` has the ids of the
+        values that must be copied, too. `place` decides whether a graph is sent separately.
 
         Parameters
         ----------
         common
-            Those of their members that the surrounding pickle has, too.
+            The mutable objects of the values that the function's or call's pickle has, too.
         """
         values = self._values
         others = tuple(each for each in carried if id(each) not in copies)
@@ -487,7 +538,9 @@ class Splitter:
     def _add_earlier(self, graphs: Sequence[Graph]) -> dict[int, Sent]:
         """Also send the globals of earlier functions that share objects with these values.
 
-        Return what is known of those globals, by the ids of their values.
+        If one function has brought a model, and this one reads only its optimizer, both must
+        still share their objects on the engine. Large globals are not added. Return the records
+        of how those globals were sent, by the ids of their values.
         """
         earlier = self._variables.overlapping({id(each.value): each.own for each in graphs})
         for key in earlier.keys() - self._values.keys():
@@ -497,9 +550,11 @@ class Splitter:
         return earlier
 
     def _assign_version(self, graph: Graph, *, is_linked: bool) -> None:
-        """Give a pickled value a version, if engines should keep it from task to task.
+        """Give a pickled global a version, if engines should keep it from task to task.
 
-        `is_linked` says whether it shares mutable objects with another global.
+        The version is the key under which an engine keeps its copy, for all functions that read
+        the value. A value gets one if it is sent separately, or if it is a global of the script
+        that can change or `is_linked`: it shares mutable objects with another global.
         """
         if graph.version:
             return
@@ -520,7 +575,9 @@ class Splitter:
 def _overlapping(values: dict[int, Members]) -> dict[int, list[int]]:
     """Return, for each value's id, the ids of the others that share an object with it.
 
-    `values` has the mutable objects of each value, and its order is kept.
+    The pickles of such values, like a model and its optimizer, must refer to each other, or the
+    shared object would arrive as two. `values` has the mutable objects of each value, and its
+    order is kept.
     """
     found: dict[int, list[int]] = {key: [] for key in values}
     for one, other in itertools.combinations(values, 2):
@@ -545,8 +602,12 @@ def _variable(
 ) -> Variable:
     """Return the engine's copy of a global with this version, or unpickle it with `load`.
 
-    Tasks may have changed that copy. `outside` has the objects that its pickle left out. Unless
-    `is_fixed`, the arrays directly in a new value are made read-only.
+    Pickle calls this on the engine, so that all functions that read the global share one copy,
+    which tasks may have changed. A `version` of "" or `COPY` is not kept, and is loaded each
+    time.
+
+    `outside` has the objects that its pickle left out. Unless `is_fixed`, the arrays directly
+    in a new value are made read-only.
     """
     is_kept = version not in ("", COPY)
     variable = (

@@ -24,6 +24,9 @@ _READ_SQL = frozenset(["duckdb", "_duckdb", "pandasql"])
 class QuotedNames:
     """Finds the variables that strings such as ``"x < @limit"`` name in a function.
 
+    A library like pandas looks up ``limit`` only when the task runs. The bytecode does not show
+    that, so without this search the global would not be sent to the workers.
+
     `words` are the identifiers in the function's code, and `packages` those that it uses. They
     decide which kinds of strings count: queries, formulas, expressions or SQL.
     """
@@ -44,13 +47,22 @@ class QuotedNames:
             self._naming.append(_SELECTED)
 
     def candidates(self, texts: Iterable[str]) -> list[str]:
-        """Return those of the strings that may name a variable; quick for ordinary code."""
+        """Return those of a function's strings that are worth searching for globals.
+
+        If the function may use queries, formulas or SQL, as in ``"x < @limit"``, that is all of
+        them. Otherwise only those with ``__main__`` remain, so ordinary code costs almost
+        nothing.
+        """
         if self._evaluated or self._naming != [IN_SCRIPT]:
             return [*texts]
         return [text for text in texts if "__main__" in text]
 
     def in_text(self, text: str, namespace: Mapping[str, object]) -> set[str]:
-        """Return the variables of a namespace that a string may name."""
+        """Return the names of the variables in `namespace` that a string may refer to.
+
+        For the query ``"x < @limit"``, that is "limit". A library looks these up when the task
+        runs, so they must be sent with the function.
+        """
         names = {name for pattern in self._naming for name in pattern.findall(text)}
         if any(pattern.search(text) for pattern in self._evaluated):
             names.update(_NAME.findall(text))
@@ -60,7 +72,11 @@ class QuotedNames:
 
 
 def strings_of(function: FunctionType) -> list[str]:
-    """Return the string constants of a function, also in tuples, but not its docstring."""
+    """Return the string constants of a function, also in tuples, but not its docstring.
+
+    They are searched for globals that only a string names, as in ``table.query("x < @limit")``,
+    because workers need those, too.
+    """
     return [text for text in _strings_in(function.__code__) if text != function.__doc__]
 
 

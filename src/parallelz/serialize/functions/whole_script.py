@@ -80,7 +80,12 @@ def with_script(
 
 
 def _is_unsendable_class(value: object) -> bool:
-    """Return whether sending a class on suspicion would make the whole call fail."""
+    """Return whether a value is a class that cannot be pickled.
+
+    The script's classes may be sent just in case a task needs them, as for
+    ``__subclasses__()``. Such a class must be left out, because it would make the whole call
+    fail.
+    """
     if not issubclass(type(value), type):
         return False  # a global that cannot be pickled fails only the task that reads it
     try:
@@ -91,13 +96,22 @@ def _is_unsendable_class(value: object) -> bool:
 
 
 def without_script(function: Any) -> Any:  # noqa: ANN401 - any callable
-    """Return the user's own function, given what `with_script` has returned."""
+    """Return the user's own function, given what `with_script` has returned.
+
+    That wrapper only brings the script's globals that the function finds indirectly, as through
+    `eval`. It is in the way when the function's name is needed, or when forks have the whole
+    script anyway. Any other callable is returned as it is.
+    """
     is_wrapped = type(function) is partial and function.func is call_with_script
     return function.args[1] if is_wrapped else function
 
 
 def naming(names: Iterable[str], namespace: dict[str, Any]) -> FunctionType:
-    """Return a function that reads these globals, so that they are sent with it."""
+    """Return a generated function that only reads these globals of `namespace`.
+
+    Pickling a function sends the globals that it reads. So sending this one brings variables
+    that a task finds only indirectly, as through `eval` or a query string.
+    """
     return FunctionType(_naming(tuple(names)), namespace)
 
 
@@ -124,7 +138,11 @@ def _needs_of(function: object) -> _Needs | None:
 
 @lru_cache(maxsize=16)
 def _naming(names: tuple[str, ...]) -> CodeType:
-    """Return the code of a function that reads these globals."""
+    """Return the code of a generated function that only reads these globals.
+
+    For ``("a", "b")``, that is ``def script(): return a, b``. Pickling a function sends the
+    globals that it reads, so this makes the script's variables travel to the workers.
+    """
     module = compile(f"def script(): return {', '.join(names)}", "<script>", "exec")
     return next(each for each in module.co_consts if isinstance(each, CodeType))
 
@@ -132,5 +150,10 @@ def _naming(names: tuple[str, ...]) -> CodeType:
 def call_with_script(
     _script: object, function: Callable[..., object], /, *args: object, **kwargs: object
 ) -> object:
-    """Call a function; unpickling the first argument has injected the script's globals."""
+    """Call `function` with the arguments, on a worker, and ignore `_script`.
+
+    `_script` is a generated function that reads the script's globals which `function` finds
+    only indirectly, as through `eval`. It is an argument just so that it is pickled, too:
+    unpickling it has put those globals in place.
+    """
     return function(*args, **kwargs)

@@ -111,5 +111,10 @@ def _only_arranges(code: CodeType) -> bool:
 
 
 def are_in_memory(sequences: Iterable[object]) -> bool:
-    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
+    """Return whether all these inputs of a map are lists, tuples, ranges or numpy arrays.
+
+    These can be sliced and read ahead, at once and without effects. So a map may group their
+    items or search them for shared data. A generator, in contrast, may block, and can be read
+    only once.
+    """
     return {*map(type, sequences)} <= {list, tuple, range, array_type()}

@@ -71,7 +71,10 @@ def _has_state(kind: type) -> bool:
 
 
 class StateReader:
-    """Reads the state of an object: its items, or what it would give to pickle.
+    """Reads and compares the state of an object: its items, or what it would give to pickle.
+
+    A generator may refill one object for all items of a map. Comparing states shows that, so
+    that each task can still get its item as it was yielded.
 
     It looks up the reducer of each class only once.
     """
@@ -80,9 +83,14 @@ class StateReader:
         self._readers: dict[type, Callable[[Value], State]] = {}
 
     def state_of(self, obj: Value) -> State:
-        """Return an object's items or its flat reduce value, or None if it has neither.
+        """Return an object's contents: its items, or what it would give to pickle.
+
+        A map compares these over time, to notice if its iterator changes an item that it has
+        yielded. None means that the object is not watched, for example because it cannot be
+        pickled.
 
         A container or array is returned itself, so use `copied` to keep its present state.
+        Other objects give a `Reduction`.
         """
         kind = type(obj)
         if kind in _CONTAINERS:
@@ -96,7 +104,12 @@ class StateReader:
             return None
 
     def are_same(self, before: State, now: State) -> bool:
-        """Return whether two states of one object, both from `state_of`, show no change."""
+        """Return whether two states of one object, both from `state_of`, show no change.
+
+        If they differ, a map's iterator has changed the object since an earlier item, and that
+        item needs a copy of the old state. A container counts as the same if it holds the same
+        objects, whatever has changed inside them.
+        """
         if type(before) is not type(now):
             return False
         if type(now) is dict:  # the same as below, without building lists
@@ -114,7 +127,12 @@ class StateReader:
             return False
 
     def _are_equal(self, one: State, other: State, seen: dict[tuple[int, int], object]) -> bool:
-        """Compare two states, and the present states of the objects in which they differ."""
+        """Return whether two states of an object have equal contents, at any depth.
+
+        An object's ``__reduce__`` may create new lists or arrays each time, which must not look
+        like a change by the map's iterator. So parts that are not identical are compared by
+        their present contents. `seen` has the pairs that were already met, which ends cycles.
+        """
         ones, others = parts_of(one), parts_of(other)
         if one is None or type(one) is not type(other) or len(ones) != len(others):
             return False
@@ -133,7 +151,11 @@ class StateReader:
 
 
 def is_array(state: State) -> bool:
-    """Return whether a state is an array of numpy, and not of a subclass."""
+    """Return whether a value is a plain ``numpy.ndarray``, and not of a subclass.
+
+    To notice whether a map's iterator has changed such an array, its shape, dtype and bytes are
+    compared, because ``==`` would compare it element by element.
+    """
     return type(state) is array_type()
 
 
@@ -170,7 +192,12 @@ def _are_equal_constants(one: Value, other: Value) -> bool:
 
 
 def _have_same_data(one: State, other: State) -> bool:
-    """Compare two states of one type that refer to no objects."""
+    """Return whether two arrays, byte buffers or empty containers have equal contents.
+
+    Both are states of one type that refer to no further objects, so their data is all there is
+    to compare. A difference shows that a map's iterator has overwritten an item, such as a
+    reused array.
+    """
     if type(one) is memoryview:
         return bytes(one) == bytes(other)
     if not is_array(one):
@@ -227,7 +254,11 @@ def _flat(reduced: Value) -> Reduction | None:
 
 @dataclass(frozen=True)
 class _FunctionLike:
-    """A callable that recreates `original` with other defaults and another closure."""
+    """A callable that recreates the function `original` with other defaults and closure.
+
+    An item of a map may be a function, such as a lambda whose captured variable the generator
+    changes later. This rebuilds it with the values that it had when it was yielded.
+    """
 
     original: FunctionType
 

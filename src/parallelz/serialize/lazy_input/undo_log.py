@@ -59,7 +59,11 @@ def columns_as_read(sequences: Sequence[Iterable[object]]) -> Sequence[Iterable[
 
 
 def list_as_read(items: Iterable[object]) -> list[Any]:
-    """Return ``list(items)``, with each item as it was when it was read."""
+    """Return ``list(items)``, with each item as it was when it was read.
+
+    If a generator refills and yields one object again and again, `list` would give only its
+    last state each time. Here, such items are replaced by copies of their earlier states.
+    """
     return list(*columns_as_read([items]))
 
 
@@ -93,7 +97,11 @@ class UndoLog:
         self._slow_s = 0.0
 
     def read(self, rows: Iterable[Row]) -> None:
-        """Read tuples of arguments into the log; after an error, it keeps the earlier ones."""
+        """Read a map's tuples of arguments from an iterator, and record their contents.
+
+        The method `rows` can then return them as they were, even if the iterator changes them
+        later. If the iterator raises an error, the log keeps the tuples read so far.
+        """
         are_constants, append = self._constants.issuperset, self._rows.append
         for row in rows:
             if not are_constants(map(type, row)):
@@ -184,7 +192,12 @@ class _Restorer:
         self._made: dict[int, object] = {}
 
     def restore(self, row: Row) -> Row:
-        """Return the row, with copies of the changed objects and of all that lead to them."""
+        """Return one item's arguments as they were when the map's iterator yielded them.
+
+        Objects that have changed since, and all that contain them, are replaced by copies of
+        their earlier states. The others keep their identity, so data that items share is still
+        sent once.
+        """
         self._link(row)
         waiting = [(key, False) for key in self._children if key in self._changed]
         while waiting:
@@ -204,7 +217,11 @@ class _Restorer:
         return obj if type(obj) is tuple else self._states.get(id(obj))
 
     def _link(self, row: Row) -> None:
-        """Record which objects in one item's arguments contain which others."""
+        """Record which objects in one item's arguments contain which others.
+
+        When a changed object is replaced by a copy of its earlier state, each object that
+        contains it must be rebuilt, too. These records lead to them.
+        """
         waiting: list[object] = [row]
         while waiting:
             if (key := id(obj := waiting.pop())) not in self._children:

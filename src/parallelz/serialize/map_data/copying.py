@@ -54,7 +54,11 @@ def plain_copy(value: Any) -> object:  # noqa: ANN401 - see `is_plain`
 
 
 class Copier:
-    """Copies the arguments of one map's tasks, and caches what it learns of their classes."""
+    """Copies the arguments of one map's tasks, on a worker that has all items already.
+
+    A forked worker has inherited the items, but each task still needs its own copy, so that
+    changing it does not affect other tasks. What this learns of their classes is cached.
+    """
 
     def __init__(self) -> None:
         self._records = FieldReader()

@@ -35,7 +35,11 @@ def fields_of(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
 
 
 def is_container(kind: type) -> bool:
-    """Return whether a class is tuple, list, dict or a named tuple."""
+    """Return whether a class is tuple, list, dict or a named tuple.
+
+    A map looks inside these for data that its items share, because it can rebuild them from
+    their values alone. Other subclasses do not count, since they may have further state.
+    """
     is_named = kind.__base__ is tuple and hasattr(kind, "_fields") and not kind.__dictoffset__
     return is_named or kind in (tuple, list, dict)
 
@@ -68,7 +72,12 @@ class Holder:
     fields: Sequence[Any]
 
     def rebuilt(self, fields: list[Any]) -> object:
-        """Return a new container or object of the original class, with these values in it."""
+        """Return a new container or object of the original class, with these values in it.
+
+        A worker thus gets ``Job(grid, seed)`` back, once it has put the shared grid in place of
+        its placeholder. `fields` has the order of `self.fields`. Like unpickling, this does not
+        call ``__init__``.
+        """
         kind = self.kind
         if kind is list:
             return fields
@@ -90,7 +99,10 @@ class Holder:
 class FieldReader:
     """Splits small containers, partials and ordinary objects into their values.
 
-    It looks at each class only once, so do not keep it beyond one map.
+    A map thus finds data that its items share, such as the grid in each ``Job(grid, seed)``,
+    and sends it only once.
+
+    It looks at each class only once, and classes may change, so do not keep it beyond one map.
     """
 
     def __init__(self) -> None:

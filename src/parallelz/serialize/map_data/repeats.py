@@ -19,7 +19,12 @@ SAMPLE_COUNT_MAX = 16
 
 
 def sample_count(count: int) -> int:
-    """Return how many of a map's `count` items to sample when looking for repeated data."""
+    """Return how many of a map's `count` items to sample when looking for repeated data.
+
+    The sample is pickled to estimate whether each item carries the same large data, which the
+    user is then told. To keep that cheap, it has an eighth of the items, but at least 3 if
+    there are so many, and at most `SAMPLE_COUNT_MAX`.
+    """
     return min(count, SAMPLE_COUNT_MAX, max(count // 8, 3))
 
 

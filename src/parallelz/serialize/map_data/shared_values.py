@@ -94,8 +94,11 @@ def repeated_in(columns: Iterable[object], count_min: int) -> Members:
 def repeated_in_records(columns: Iterable[object], count_min: int) -> list[Members]:
     """Return the objects that occur at least `count_min` times, in one dict for each depth.
 
-    The first dict has the items themselves, the second their fields and attributes, and so on.
-    The list is empty if a sample of a long map shows no repeated field.
+    This finds data that a map's items share deep inside, such as ``item.model.grid``, so that
+    it is sent only once. `columns` are the map's input sequences.
+
+    The first dict has the items themselves by id, the second their fields and attributes, and
+    so on. The list is empty if a sample of a long map shows no repeated field.
     """
     items = objects_in(columns)
     if len(items) > 4 * SAMPLE_COUNT:  # reading all would take a quarter of a quick map's time
@@ -131,11 +134,14 @@ def _repeated(values: list[object], count_min: int) -> Members:
 
 
 def replaced(row: Row, replace: Callable[[object], object], records: dict[int, object]) -> Row:
-    """Return a row in which `replace` has been applied to each argument.
+    """Return one task's arguments (`row`), with `replace` applied to each.
 
-    If it returns a short tuple, list or dict unchanged, it is applied to the values in that
-    container. `records` collects the rebuilt containers by the ids of the old ones, so that a
-    container which occurs twice is still one object afterwards.
+    This puts placeholders in place of the values that a map's items share, and on the worker
+    puts the values back.
+
+    If `replace` returns a short tuple, list or dict unchanged, it is applied to the values in
+    that container. `records` collects the rebuilt containers by the ids of the old ones, so
+    that a container which occurs twice is still one object afterwards.
     """
 
     def argument(value: Any) -> object:  # noqa: ANN401 - any object
@@ -319,7 +325,9 @@ class SharedLoader:
     def original(self, number: int) -> object:
         """Return this worker's single copy of the shared value with this index.
 
-        Its arrays need memory only where they are written.
+        The value is one that many items of the map contain. It is unpickled at the first call,
+        and with ``copy=False`` all tasks here get this same object. Its arrays need memory only
+        where they are written.
         """
         if number not in self._originals:
             data, buffers, _ = self._index[number]
@@ -328,9 +336,11 @@ class SharedLoader:
         return self._originals[number]
 
     def copy(self, number: int) -> object:
-        """Return a new copy of the shared value with this index.
+        """Return a new copy of the shared value with this index, for one task.
 
-        Large arrays are copied only where they are written.
+        The value is one that many items of the map contain. With its own copy, a task can
+        change it without affecting other tasks. Large arrays are copied only where they are
+        written.
         """
         data, buffers, is_small_and_plain = self._index[number]
         if is_small_and_plain:

@@ -91,7 +91,11 @@ class Sharing(ABC):
     @property
     @abstractmethod
     def _function_ids(self) -> Set[int]:
-        """The ids of the mutable objects that the function refers to, and possibly more."""
+        """The ids of the mutable objects that the map's function refers to, or more.
+
+        An item that is among them must not be rebuilt to hold a placeholder for shared data, or
+        its task would see two objects instead of one.
+        """
 
     @property
     @abstractmethod
@@ -108,7 +112,11 @@ class Sharing(ABC):
 
     @property
     def _is_remote(self) -> bool:
-        """Whether some workers are on other hosts."""
+        """Whether some workers are on other hosts.
+
+        If so, the total size of the values that are sent once for all items is limited. Further
+        ones then travel only to the hosts whose tasks need them.
+        """
         return False
 
     def _rows(self) -> Iterator[Row]:

@@ -39,7 +39,11 @@ class Code:
 
     @cached_property
     def by_word(self) -> dict[str, list[FunctionType]]:
-        """For each name or string constant in the code, the functions that contain it."""
+        """For each name or string constant in the code, the functions that contain it.
+
+        With this index, a look-up of "N" gives the functions that may use ``config.N``, without
+        a search through all bytecode for each changed variable.
+        """
         by_word = defaultdict(list)
         for function in self.functions:
             facts = facts_of(function.__code__)
@@ -49,7 +53,11 @@ class Code:
 
     @cached_property
     def _by_value(self) -> dict[int, list[FunctionType]]:
-        """For the id of each object or closure cell, the functions that refer to it."""
+        """For the id of each object or closure cell, the functions that refer to it.
+
+        This finds the functions that use a changed object under another name, or hold it only
+        in a closure or a default argument, as in ``def set_up(done=[])``.
+        """
         by_value = defaultdict(list)
         for function in self.functions:
             cells = function.__closure__ or ()
@@ -221,6 +229,9 @@ def _assigns_cell(function: FunctionType, cell: CellType) -> bool:
 def _may_be_holder(owner: str, function: FunctionType, change: Change) -> bool:
     """Return whether `owner` in ``owner.name = ...`` may be the object that has changed.
 
+    This tells a real writer from a namesake: ``result.tol = tol`` in a task must not keep the
+    program's ``solver.tol`` from being sent to the workers.
+
     `owner` is the name of a variable in `function`, or `GLOBAL` if it assigns a global.
     """
     holder = change.node.value
@@ -260,7 +271,9 @@ def _changes_existing(function: FunctionType, holder: object) -> bool:
 def _fills(function: FunctionType, change: Change) -> bool:
     """Return whether a function may fill the changed container, as by ``memo[x] = y``.
 
-    Assignments to a constant key, such as ``options["dt"] = 2``, do not count for a dict.
+    If a task's function does, the new entries are probably a memo that workers build
+    themselves, and no setting that must be sent. Assignments to a constant key, such as
+    ``options["dt"] = 2``, do not count for a dict.
     """
     facts = facts_of(function.__code__)
     holder = change.node.value
@@ -316,7 +329,12 @@ def _is_method(function: FunctionType, holder: object) -> bool:
 
 
 def _member_of(holder: object, name: str) -> object:
-    """Return what an object's class defines under a name, without running any descriptor."""
+    """Return what an object's class or its bases define under a name, or None.
+
+    Unlike `getattr` on the object, this gives a `property` or `cached_property` itself, and
+    runs none of the user's code. So the caller can tell whether such a member has stored a
+    changed value.
+    """
     for base in type(holder).__mro__:
         if name in vars(base):
             return vars(base)[name]
@@ -324,7 +342,11 @@ def _member_of(holder: object, name: str) -> object:
 
 
 def _variables_of(function: FunctionType) -> dict[str, object]:
-    """Return the globals that a function names, its closure and its default arguments."""
+    """Return, by name, the globals that a function names, its closure and its defaults.
+
+    This tells which object a name in the bytecode stands for, and so whether
+    ``state.ready = True`` in that function writes to the object that has changed in a module.
+    """
     namespace = function.__globals__
     names = facts_of(function.__code__).global_names
     return {name: namespace[name] for name in names if name in namespace} | values_of(function)

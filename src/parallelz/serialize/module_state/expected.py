@@ -101,7 +101,11 @@ def _is_comparable(value: object) -> bool:
 
 
 def _is_clock_reading(value: object) -> bool:
-    """Return whether a value is a time during this run, as in ``T0 = time.time()``."""
+    """Return whether a value is a time during this run, as in ``T0 = time.time()``.
+
+    Such a variable differs in each process that imports its module. So workers must not compare
+    it with the program's value, or they would warn falsely that a setting has not arrived.
+    """
     if type(value) is datetime.datetime:
         value = value.timestamp() if value.year > 1970 else None
     if type(value) is not float or value.is_integer():

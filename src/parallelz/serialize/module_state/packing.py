@@ -40,7 +40,12 @@ Ranks = dict[Change, Rank]
 
 
 def grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
-    """Group changes to modules by ``key_of(change)``, such as their module, in order."""
+    """Group changes to modules by ``key_of(change)``, such as their module, in order.
+
+    Each group can then be pickled separately, for example to get one digest for each module or
+    variable. `ranks` and each group map a change to its `Rank`, which tells an engine whether
+    to apply it.
+    """
     groups: dict[str, Ranks] = {}
     for change, rank in ranks.items():
         groups.setdefault(key_of(change), {})[change] = rank
@@ -48,14 +53,22 @@ def grouped(ranks: Ranks, key_of: Callable[[Change], str]) -> dict[str, Ranks]:
 
 
 class Dump(NamedTuple):
-    """A pickled list of changes to modules, with its digest."""
+    """A pickled list of changes to modules, such as ``config.N = 5``, with its digest.
+
+    The pickle travels with the function of a map, so that engines can repeat the changes. The
+    digest names it: equal changes are stored only once, and an engine can tell whether they
+    differ from those of an earlier map.
+    """
 
     digest: Digest
     pickled: Nested
 
     @property
     def nbytes(self) -> int:
-        """The size of the pickle and its buffers, in bytes."""
+        """The size of the pickled changes to modules, with their buffers, in bytes.
+
+        It decides whether the pickle is worth keeping for the next map.
+        """
         return payload.Payload(*self.pickled).nbytes
 
 
@@ -99,7 +112,11 @@ class Packer:
         Packer._latest = self._reusable
 
     def errors_among(self, ranks: Ranks) -> dict[Change, str]:
-        """Return those of these changes to modules that cannot be pickled, each with why."""
+        """Return those of these changes to modules that cannot be pickled, each with why.
+
+        The map can then leave out just these, such as ``lab.lock = Lock()``, and still send the
+        program's other changes. The keys of `ranks` are the changes to try.
+        """
         by_label = grouped(ranks, lambda change: change.label)
         errors = {}
         for labelled in filter(self._error_of, by_label.values()):
@@ -117,7 +134,11 @@ class Packer:
         return ""
 
     def sizes(self) -> dict[str, int]:
-        """Return the size in bytes of each pickled variable, by labels like ``config.N``."""
+        """Return the size in bytes of each pickled variable, by labels like ``config.N``.
+
+        If maps lose much time on the changes to modules, a notice uses these sizes to name the
+        largest variable. Pickles that hold several variables are left out.
+        """
         sizes = {}
         for dump, edits in self._dumps.values():
             label, *others = {edit.label for edit in edits}
@@ -150,9 +171,11 @@ class Packer:
         return dump
 
     def _mark_of(self, edits: list[Edit]) -> object:
-        """Return a key that changes whenever the pickle of these edits would.
+        """Return a key that changes whenever the pickle of these changes to modules would.
 
-        Return None if there is no such key, because the values have more than built-in data.
+        It consists of checksums, which are much faster than pickling. If it equals the key from
+        the previous map, that map's pickle is reused. Return None if there is no such key,
+        because the values have more than built-in data.
         """
         checksums = [self._checksum_of(edit.value) for edit in edits]
         if not all(checksum.is_exact for checksum in checksums):

@@ -31,7 +31,13 @@ For example, the program has set ``lab.data = large``, imported a module, and dr
 
 
 class Rank(enum.IntEnum):
-    """Who has made a change, which decides whether an engine applies it."""
+    """Who has made a change to a module, which decides whether an engine applies it.
+
+    A change `OF_PROGRAM`, such as ``config.N = 5``, is applied unless the engine has set its
+    own value. One `OF_IMPORT` was a side effect of an import, and is applied only if the
+    engine's import has not made it, too. A `CONTESTED` one is not applied, because an
+    initializer or direct call may have set that variable on the engine.
+    """
 
     OF_PROGRAM = 0
     OF_IMPORT = 1  # the engine's own import may have made it, too

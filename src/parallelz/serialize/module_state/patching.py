@@ -223,10 +223,11 @@ class ModuleState:
                 places.write(holder, edit.place, edit.value)
 
     def _altered_among(self, edits: list[tuple[object, Edit]]) -> set[int]:
-        """Return the ids of the objects that `edits` would replace, and that changed in place.
+        """Return the ids of the objects that `edits` would replace and that were modified.
 
-        Such a change was made on this engine, after the import. Each edit comes with the object
-        into which it writes.
+        Such a change was made on this engine after the import, as when an initializer fills a
+        module's array. The object then counts as the engine's own, and the program's value must
+        not replace it. Each edit comes with the object into which it writes.
         """
         readings: snapshots.Readings = {}
         values = (places.read(holder, edit.place) for holder, edit in edits)

@@ -32,7 +32,10 @@ class ProgramCode:
         self._snapshots, self._tasks, self._mapped_name = compared, tasks, mapped_name
 
     def assigns(self, change: Change) -> bool:
-        """Return whether the program's own code sets or fills the changed variable.
+        """Return whether the program, outside its tasks, sets or fills a changed variable.
+
+        If so, as in ``lab.MODEL = mine``, the user has probably chosen the value, and workers
+        should get it even though tasks write that variable, too.
 
         Setting an attribute of its value counts, too. Only names are compared, so the answer
         may be True for a namesake.
@@ -89,7 +92,12 @@ class ProgramCode:
         return bool(parameters_of(function)) and not has_only_bare_calls
 
     def computes_names(self) -> bool:
-        """Return whether the program may assign any variable, by `setattr` or `globals`."""
+        """Return whether the program's code mentions `setattr` or `globals`.
+
+        With these it can assign any variable without naming it, as in
+        ``setattr(config, name, value)``. So a changed variable may be the user's setting
+        although no assignment to it is visible.
+        """
         return not self._words.isdisjoint(["setattr", "globals"])
 
     @cached_property
@@ -133,7 +141,11 @@ class ProgramCode:
 
     @cached_property
     def _words(self) -> set[str]:
-        """The names in the script, and in the functions that these names lead to."""
+        """The names in the script, and in the functions that these names lead to.
+
+        The code of the tasks is left out. So if a function's name is here, the program may call
+        it itself, and what it has stored in a module may be the user's choice.
+        """
         by_name = defaultdict(list)
         for function in self._unreached:
             by_name[function.__name__].append(function)
@@ -149,7 +161,11 @@ class ProgramCode:
 
 
 def parameters_of(function: FunctionType) -> list[str]:
-    """Return the names of a function's parameters, without a method's first one."""
+    """Return the names of a function's parameters, without ``self`` and ``cls``.
+
+    They show whether a caller can choose what the function stores in its module: ``load(path)``
+    may store the user's setting, which workers need, but ``reset()`` cannot.
+    """
     code = function.__code__
     count = code.co_argcount + code.co_kwonlyargcount
     count += bool(code.co_flags & CO_VARARGS) + bool(code.co_flags & CO_VARKEYWORDS)
@@ -157,7 +173,11 @@ def parameters_of(function: FunctionType) -> list[str]:
 
 
 def _changed_by(code: CodeType) -> frozenset[str]:
-    """Return the attributes that code assigns, and the names of the objects that it changes."""
+    """Return the attributes that code assigns, and the names of the objects that it changes.
+
+    For ``config.N = 5``, the result has "N". A changed variable of a module with such a name
+    was probably set by the user on purpose, if the code is the program's own.
+    """
     facts = facts_of(code)
     return facts.bound_attributes | facts.changed_attributes | facts.changed
 
@@ -172,7 +192,11 @@ def _position_of(code: CodeType) -> tuple[str, int]:
 
 @functools.lru_cache(maxsize=1024)
 def _codes_in(text: str) -> list[CodeType]:
-    """Return the code of a script or cell, and of all functions in it."""
+    """Compile a script or cell; return its code object and those of all functions in it.
+
+    Nothing is run. The bytecode shows which variables of modules the user sets on purpose, as
+    in ``lab.MODEL = mine``. A cell with a syntax error gives an empty list.
+    """
     try:
         with warnings.catch_warnings(action="ignore"):  # running it has given them
             code = compile(text, "", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)

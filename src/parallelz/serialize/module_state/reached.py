@@ -162,7 +162,12 @@ def values_in(reached: Reached) -> Iterator[ModuleValue]:
 
 
 def _only_mentions(function: FunctionType, kind: type) -> bool:
-    """Return whether a method does not call its class, as in ``isinstance(other, Point)``."""
+    """Return whether `function` is a method of `kind` that never calls that class.
+
+    An example is a method with only ``isinstance(other, Point)``. It creates no object, so the
+    constructor does not count as code that the tasks may run. The answer comes from the source
+    text.
+    """
     if not function.__qualname__.startswith(f"{kind.__qualname__}."):
         return False
     code = function.__code__
@@ -171,7 +176,11 @@ def _only_mentions(function: FunctionType, kind: type) -> bool:
 
 
 def items_of(value: Any) -> list[object]:  # noqa: ANN401 - any object
-    """Return the first few items of a list, tuple or set, or values of a dict; else []."""
+    """Return the first few items of a list, tuple or set, or values of a dict; else [].
+
+    This sample stands for the whole container when a map's data is searched, for example for
+    the classes whose code tasks may run. Reading a large container whole would be slow.
+    """
     if issubclass(type(value), dict):
         return [*islice(dict.values(value), _ITEMS_MAX)]
     return [*islice(value, _ITEMS_MAX)] if type(value) in (list, tuple, set, frozenset) else []

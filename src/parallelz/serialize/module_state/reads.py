@@ -90,7 +90,9 @@ def some_rows_of(
 def has_variables(kind: type) -> bool:
     """Return whether class attributes, such as ``lab.Model.mass``, count as module variables.
 
-    They do not for enumerations, and for classes of the script.
+    An engine imports such a class itself, so it may see another value than the program has set.
+    They do not count for enumerations, which are constant, and for classes of the script, which
+    are pickled with their attributes.
     """
     return kind.__module__ not in MAIN_MODULES and not issubclass(kind, enum.Enum)
 
@@ -125,7 +127,11 @@ def named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[Module
 
 
 def _imported_by(function: FunctionType) -> list[ModuleType]:
-    """Return the modules that a function itself may import, if the program has them, too."""
+    """Return the modules that a function may import in its body, if they are loaded here.
+
+    After ``import config`` inside a function, ``config.N`` is not reached through its globals,
+    but workers still need the program's value of it. This imports nothing.
+    """
     facts = facts_of(function.__code__)
     names = [*facts.imports, *(each.lstrip(".") for each in facts.members)]
     # The facts do not tell whether an import is relative.
@@ -135,7 +141,11 @@ def _imported_by(function: FunctionType) -> list[ModuleType]:
 
 
 def values_of(function: FunctionType) -> dict[str, object]:
-    """Return the contents of a function's cells and its defaults, by name."""
+    """Return a function's closure variables and default arguments, by name.
+
+    These are the values that it holds apart from its globals. A search for the code or data
+    that a task can reach must follow them, too.
+    """
     names = function.__code__.co_freevars
     values = {names[number]: value for number, value in contents_of_cells(function).items()}
     values |= function.__kwdefaults__ or {}
@@ -148,7 +158,13 @@ def values_of(function: FunctionType) -> dict[str, object]:
 
 
 def named_parts_of(value: object) -> dict[str, object]:
-    """Return an object's attributes, or a dict's named items, without running its code."""
+    """Return an object's attributes, or a dict's named items, without running its code.
+
+    This lets a search look inside the user's objects, for example for a model or a random
+    generator, without triggering a property. Slots and the fields of named tuples count. Of a
+    dict, only items with string keys count, except numbers, strings and None; a long dict gives
+    nothing.
+    """
     if type(value) is dict:
         items = list(value.items()) if len(value) <= _KEYS_MAX else ()
         return {key: item for key, item in items if type(key) is str and not _is_plain(item)}

@@ -61,7 +61,9 @@ class SentCode:
     def is_called(self, function: FunctionType) -> bool:
         """Return whether the client has called this function on engines directly.
 
-        A function that ran only as the helper of another does not count.
+        An example is ``view.apply(lab.set_rank, 3)``. Only such a function has surely run, and
+        set its variables there. A helper of another function does not count, because it may
+        have been skipped.
         """
         return id(function.__code__) in self._calls or function.__name__ in self.called
 
@@ -85,7 +87,12 @@ class SentCode:
                 self._functions.put(id(each.__code__), _without_data(each))
 
     def functions(self) -> list[FunctionType]:
-        """Return the recorded functions, and those of the user's modules that cells call."""
+        """Return the user's functions that engines have run, as far as the client knows.
+
+        These are the recorded ones, and those of the user's modules that cells call. Their
+        bytecode shows which variables of modules were set on the engines, which a map must not
+        overwrite.
+        """
         functions = [*self._functions.values()]
         for module in snapshots.current() if self.called else ():
             namespace = vars(sys.modules[module])
@@ -94,7 +101,12 @@ class SentCode:
         return functions
 
     def assigns(self, change: Change) -> bool:
-        """Return whether a cell or a push has assigned the changed variable on the engines."""
+        """Return whether a cell or a push has assigned the changed variable on the engines.
+
+        `change` is something that the program has set in its own copy of a module, such as
+        ``config.N``. If the user has set it on the engines, too, a map must not overwrite it
+        there. A *cell* is source text that engines have executed.
+        """
         owners = [*change.module.split("."), *change.names]
         return any((owner, change.place[1]) in self.assigned for owner in owners)
 
@@ -129,7 +141,12 @@ class EngineWrites:
         return False
 
     def is_possible(self, change: Change) -> bool:
-        """Return whether an initializer or direct call may have assigned the variable."""
+        """Return whether an initializer or direct call may have assigned the variable.
+
+        `change` is something that the program has set in its own copy of a module, such as
+        ``lab.RANK``. If code on the engines may have set it, too, they keep their value instead
+        of taking the program's. The answer is a guess from the bytecode.
+        """
         return self._code.may_set(change) or self._calls_setter(change)
 
     def _calls_setter(self, change: Change) -> bool:
@@ -149,7 +166,12 @@ def _has_branches(function: FunctionType) -> bool:
 
 
 def _without_data(function: FunctionType) -> FunctionType:
-    """Return a function, or a copy if its closure or defaults might keep large data alive."""
+    """Return a function, or a copy if its closure or defaults might keep large data alive.
+
+    The client remembers the functions that engines have run, to read their bytecode later. The
+    copy has the same code and globals, but empty cells and no defaults, so it is not meant to
+    be called.
+    """
     if snapshots.node_of(function):
         return function  # its module keeps it anyway
     cells = tuple(CellType() for _ in function.__code__.co_freevars)

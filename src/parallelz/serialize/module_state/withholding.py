@@ -211,7 +211,12 @@ class _Decision:
         return False
 
     def _built_by(self, set_up: FunctionType) -> set[Change]:
-        """Return the changes to modules that the function `set_up` or its helpers make."""
+        """Return the changes to modules that the function `set_up` or its helpers make.
+
+        A set-up is a function that runs once, such as one that loads a model and sets
+        ``_ready``. If the program has chosen one of these values, workers may need all of them,
+        so that they skip the set-up instead of overwriting that value.
+        """
         functions = _reached_from(set_up)
         return {
             change
@@ -277,7 +282,11 @@ def _needs_arguments(function: FunctionType) -> bool:
 
 
 def _reached_from(function: FunctionType) -> set[FunctionType]:
-    """Return a function and the user's code that it may call, also as methods of `self`."""
+    """Return a function and the user's code that it may call, also as methods of `self`.
+
+    A set-up function may leave its work to helpers. So their assignments, and the libraries
+    that they use, count as its own when deciding which changes to modules are sent.
+    """
     kind = function.__globals__.get(function.__qualname__.partition(".")[0])
     return {*Reached([function, kind]).functions}
 

@@ -37,7 +37,11 @@ class Source(NamedTuple):
     is_package: bool
 
     def is_in(self, file: str | None) -> bool:
-        """Return whether a file on this host contains exactly this source text."""
+        """Return whether a file on this host contains exactly this source text.
+
+        If so, an engine can import its own file, and still runs the same code as the client. A
+        missing or unreadable file gives False.
+        """
         try:
             with open(file or "", "rb") as opened:
                 text = importlib.util.decode_source(opened.read())
@@ -73,7 +77,12 @@ class Bundle:
     users: weakref.WeakSet[Modules] = field(default_factory=weakref.WeakSet)
 
     def drop(self) -> None:
-        """Forget the modules imported from this bundle, and the functions that use them."""
+        """Forget the modules imported from this bundle, and the functions that use them.
+
+        An engine keeps only the latest few versions of a user's package, and drops older ones
+        so that their memory can be freed. The sources remain, so a later task can import them
+        again.
+        """
         self.imported = None
         for modules in list(self.users):
             for function in list(modules.functions):
@@ -87,7 +96,11 @@ class Loaded(Protocol):
     """
 
     def unload(self) -> None:
-        """Forget the function, so that the next call unpickles it again."""
+        """Forget the unpickled function, so that the next call unpickles it again.
+
+        The engine has dropped the old version of the user's modules that the function uses, and
+        the function would otherwise keep those alive.
+        """
 
 
 class Modules:
@@ -135,7 +148,12 @@ _bundles: weakref.WeakValueDictionary[Digest, Bundle] = weakref.WeakValueDiction
 
 
 def _receive(digest: Digest, packed: bytes, uploads: Mapping[str, Upload]) -> Modules:
-    """Unpickle the user's modules that came with a function; reuse them if they are known."""
+    """Unpickle the user's modules that came with a function; reuse them if they are known.
+
+    Pickle calls this on the engine. Functions with the same version of a package thus share one
+    import of it. `packed` has the compressed sources and settings, `digest` identifies them,
+    and `uploads` has the uploaded files by the names of their modules.
+    """
     modules = _received.get(digest)
     if modules is None:
         bundles = []

@@ -56,7 +56,11 @@ def is_own_file(file: str | None) -> bool:
 
 @functools.lru_cache(maxsize=1)
 def _targets(path: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the directories into which packages were installed by `pip install --target`."""
+    """Return the directories into which packages were installed by `pip install --target`.
+
+    These are the entries of `path`, a copy of `sys.path`, that contain a ``.dist-info``. Their
+    modules are libraries, and must not be sent to engines as the user's own code.
+    """
     found = []
     for directory in map(str, filter(None, path)):
         with contextlib.suppress(OSError):
@@ -66,7 +70,11 @@ def _targets(path: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def source_of(spec: ModuleSpec) -> Source | None:
-    """Return the source of a module as it is in its file; None if there is none."""
+    """Read a module's file, and return the record by which its source is sent to engines.
+
+    The text is what the file has at present, which may differ from what was imported. Return
+    None if there is no file, or if it cannot be read or decoded.
+    """
     try:
         data = spec.loader.get_data(spec.origin)  # type: ignore[union-attr]
         return source_with(spec, importlib.util.decode_source(data))
@@ -95,7 +103,11 @@ def has_changed(spec: ModuleSpec) -> bool:
 
 
 def tree_of(text: str) -> ast.Module:
-    """Return the syntax tree of a module; an empty one if the text is no valid Python."""
+    """Return the syntax tree of a module; an empty one if the text is no valid Python.
+
+    So a check that inspects the user's source, such as the search for unseeded random
+    generators, finds nothing in a broken file instead of failing.
+    """
     try:
         return ast.parse(text)
     except (SyntaxError, ValueError, MemoryError, RecursionError):
@@ -142,7 +154,11 @@ def _imports_of(name: str, source: Source) -> tuple[str, ...]:
 
 
 def module_in(path: Path) -> str | None:
-    """Return the name by which a file or directory can be imported; None if it cannot."""
+    """Return the name by which a file or directory can be imported; None if it cannot.
+
+    For example, ``helpers.py`` gives "helpers", and ``data.csv`` gives None. This tells whether
+    a file that the user uploads is code, which tasks must be able to import.
+    """
     name, _, ending = path.name.partition(".")
     if path.is_dir():
         is_module = any(path.glob("*.py"))
@@ -152,7 +168,11 @@ def module_in(path: Path) -> str | None:
 
 
 def sources_in(path: Path) -> dict[str, Source]:
-    """Return the sources of a module, or of all modules in a package, by name."""
+    """Read the sources of a module, or of all modules in a package, by their dotted names.
+
+    `path` is a file or directory that the user has uploaded. Its code can thus be sent to
+    engines even if the client has never imported it. Unreadable files are left out.
+    """
     found = {}
     for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
         parts = file.relative_to(path.parent).with_suffix("").parts
@@ -165,7 +185,12 @@ def sources_in(path: Path) -> dict[str, Source]:
 
 
 def find_module(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
-    """Find a module without importing anything. A namespace package has no origin."""
+    """Return the spec of a module without importing it or its packages; None if not found.
+
+    Unlike `importlib.util.find_spec`, this runs none of the user's code, so it is safe for a
+    module that only a task will import. `sources` has the user's known modules by name, whose
+    files show where the packages are. A namespace package has no origin.
+    """
     parent, _, last = name.rpartition(".")
     path = _search_path(parent, sources) if parent else None
     if parent and not path:
@@ -180,7 +205,11 @@ def find_module(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
 
 
 def _search_path(package: str, sources: Mapping[str, Source]) -> Sequence[str]:
-    """Return the folders of a package that is the user's, is imported, or is a namespace."""
+    """Return the folders in which to look for a package's submodules, without importing it.
+
+    They are known if the package is among the user's `sources`, is imported already, or is a
+    namespace package (a folder without ``__init__.py``). For any other, the result is empty.
+    """
     source = sources.get(package)
     if source is not None and source.filename:
         return [os.path.dirname(source.filename)] if source.is_package else []
@@ -209,13 +238,21 @@ def add_namespaces(sources: dict[str, Source]) -> None:
 
 @functools.lru_cache(maxsize=4096)
 def has_late_imports(text: str) -> bool:
-    """Return whether a module may import others in functions or under conditions."""
+    """Return whether a module's source may import others in functions or under conditions.
+
+    Such imports may not have run in the program yet, but engines may need those modules. This
+    quick test by a regular expression saves parsing the sources that have none.
+    """
     return _LATE_IMPORT.search(text) is not None
 
 
 @functools.lru_cache(maxsize=4096)
 def imports_in(text: str, package: str = "") -> tuple[str, ...]:
     """Return the modules that source code may import, each after its parents.
+
+    The code is not run. This shows which of the user's modules it depends on, for example to
+    send them to the engines with it. ``from a import b`` gives "a" and "a.b", because `b` may
+    be a submodule.
 
     Parameters
     ----------
@@ -239,7 +276,11 @@ def imports_in(text: str, package: str = "") -> tuple[str, ...]:
 
 
 def _tree_with_imports(text: str) -> ast.Module:
-    """Parse source code, if possible without the definitions after its last import."""
+    """Return a syntax tree that has all imports of the source code, but maybe not the rest.
+
+    Most modules have their imports at the top, so it saves time to cut the text at the first
+    definition after the last "import". If the cut text does not parse, the whole is parsed.
+    """
     if rest := _DEFINITION.search(text, text.rindex("import")):
         with contextlib.suppress(SyntaxError):  # the cut is inside a string
             return ast.parse(text[: rest.start()])
