@@ -512,7 +512,11 @@ class _Rules:
 
 
 class _Pickler(pickle.Pickler):
-    """A subclass of the C pickler, so that `reducer_override` can be set on an instance."""
+    """A subclass of the C pickler, so that `reducer_override` can be set on an instance.
+
+    The objects of `pickle.Pickler` itself take no further attributes. With this, each pickler
+    of a map's items can get its own rules for reducing objects.
+    """
 
 
 _CODE = object()

@@ -256,7 +256,10 @@ class Graph(Variable):
 class Splitter:
     """Pickles a function or call so that each of its global values has its own pickle.
 
-    Such a separate pickle is a `Graph`. This class implements `Share`.
+    An engine can then keep one copy of a global for all functions that read it, and a large
+    value is sent only once. Objects that several values share stay shared. Such a separate
+    pickle is a `Graph`. This class implements `Share`, through which the function's pickler
+    hands over the globals.
 
     It pickles each value only once, so it must not be used after a value has changed.
 
@@ -268,7 +271,7 @@ class Splitter:
     Attributes
     ----------
     members
-        The members of the latest object and of its global values.
+        The mutable objects in the latest function or call, and in its global values.
     contents
         What the values consist of.
     held
