@@ -44,6 +44,9 @@ def objects_read_by(pickler: pickle.Pickler) -> list[object]:
     """Return the objects that a pickler has pickled, from its memo and in any order.
 
     The list may also have a few immutable objects that belong to the pickler itself.
+
+    This shows what a value consists of without running the user's code again, so that callers
+    can find mutable objects that it shares with other values.
     """
     if _is_memo_traversed():  # 20 times as fast as `memo.copy()`, which takes two pickles' time
         return _referents_of_memo(pickler.memo)
@@ -58,13 +61,21 @@ def _referents_of_memo(memo: object) -> list[object]:
 
 @cache
 def _is_memo_traversed() -> bool:
-    """Return whether the garbage collector sees into memos, which Python does not promise."""
+    """Return whether `gc.get_referents` lists the objects in a pickler's memo.
+
+    Python does not promise that, so this tries it once. If it works, the objects that a pickler
+    has read can be listed 20 times as fast as by copying the memo.
+    """
     sample = object()
     return sample in _referents_of_memo({id(sample): (0, sample)})
 
 
 def by_id(objects: Sequence[object]) -> Members:
-    """Return objects by their ids."""
+    """Return a dict that maps the `id` of each of these objects to the object.
+
+    This serves as a set by identity, also for lists and other unhashable objects, to find those
+    that two values share. It keeps them alive, so that their ids stay valid.
+    """
     return dict(zip(map(id, objects), objects, strict=True))
 
 
@@ -78,6 +89,9 @@ def members_in(objects: Sequence[object]) -> Members:
     """Return, by id, the mutable ones among the objects that a pickler has read.
 
     Parts of objects that count as constants, such as a pandas Index, are left out.
+
+    If two values have such an object in common, they must share it on an engine, too, and
+    cannot be pickled independently.
     """
     objects = of_classes(objects, lambda kind: is_mutable(kind) or _is_constant(kind))
     waiting = of_classes(objects, _is_constant)
@@ -96,13 +110,21 @@ def overlap(one: Members, other: Members) -> bool:
     """Return whether two values share a mutable object, given such objects of each by id.
 
     An object that is pickled by name does not count, because copies would still share it.
+
+    Values that overlap must not be pickled separately, or each would get its own copy of that
+    object on an engine.
     """
     return any(by_name(one[key]) is None for key in one.keys() & other.keys())
 
 
 @lru_cache(maxsize=256)
 def is_mutable(kind: type) -> bool:
-    """Return whether a task may change objects of a class; a JIT compilation is no change."""
+    """Return whether a task may change the objects of a class.
+
+    Only for such objects does it matter that two values which share one still do so on an
+    engine. Strings, dates, functions, classes and the like do not count; a JIT compilation is
+    no change.
+    """
     if not kind.__dictoffset__ and kind.__hash__ not in (None, object.__hash__):  # type: ignore[comparison-overlap]
         return False  # its hash comes from its content, as that of a string or a date does
     is_callable = any("__call__" in vars(base) for base in kind.__mro__)

@@ -131,11 +131,15 @@ class Payload(NamedTuple):
 
     @property
     def nbytes(self) -> int:
-        """The total size in bytes."""
+        """The size in bytes of the pickle and all its buffers: the data that has to be sent."""
         return len(self.data) + sum(map(size_of, self.buffers))
 
     def equals(self, other: Payload) -> bool:
-        """Return whether two payloads have equal bytes. Ten times faster than a digest."""
+        """Return whether two payloads have equal bytes. Ten times faster than a digest.
+
+        The client thus finds that a large value is unchanged since it was last sent, and need
+        not send it again.
+        """
         return (
             self.data == other.data
             and list(map(size_of, self.buffers)) == list(map(size_of, other.buffers))
@@ -144,7 +148,11 @@ class Payload(NamedTuple):
 
 
 def are_equal(one: Buffer, other: Buffer) -> bool:
-    """Return whether two buffers of the same size have equal bytes."""
+    """Return whether two buffers of the same size have equal bytes.
+
+    This is for large buffers, such as the memory of an array that may have changed. It compares
+    copies of small pieces, because ``==`` on memoryviews goes item by item and is much slower.
+    """
     views = view_of(one), view_of(other)
     starts = range(0, views[0].nbytes, _COMPARED_BYTES)
     # Python compares memoryviews item by item, but bytes at the speed of memory.
@@ -288,7 +296,12 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
 
 
 def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
-    """Unpickle a pickle with its out-of-band buffers, as `pickle_in` has returned them."""
+    """Unpickle a pickle with its out-of-band buffers, as `pickle_in` has returned them.
+
+    These buffers hold data such as the memory of arrays. Arrays that stand alone, or only in
+    lists, tuples and dicts, are made read-only, as by `load`. The separate step lets a caller
+    inspect the pickle first.
+    """
     loaded = _unpickled(pickled, buffers)
     return with_fixed_arrays(loaded) if _may_have_writable(pickled, buffers) else loaded
 
@@ -404,6 +417,9 @@ def block_of(
     """Return a header, the buffers and the pickle `stream` as pieces of one block of bytes.
 
     Return None if that block may exceed `bytes_max`.
+
+    A map uses this to pack an item that has small arrays into one run of bytes, so that many
+    items can travel in one message. `buffers` are the pickle's out-of-band buffers.
     """
     views = [buffer.raw() for buffer in buffers]
     nbytes = len(stream) + sum(view.nbytes + 2 * _ALIGNMENT for view in views)
@@ -541,7 +557,11 @@ def members_of_classes(classes: Iterable[int]) -> set[int]:
 
 
 def _dump_class(kind: type) -> bytes | None:
-    """Pickle a class with everything to which it refers, unless that fails or is large."""
+    """Pickle a class with everything to which it refers; None if that fails or is large.
+
+    The result is cached, so that a class of the user's script need not be pickled again with
+    each of its objects. After None, the class is pickled in place.
+    """
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
     if not has_dumped(ByValuePickler(file, buffers.append), kind):
@@ -578,6 +598,10 @@ def arguments_in(
 ) -> Iterator[object]:
     """Yield each argument of a call, and the items of short lists, tuples and dicts.
 
+    The client searches these for values that need special care, such as large data to send only
+    once, or random generators to warn about. For a chunk of a map, the arguments of all its
+    items are yielded.
+
     Parameters
     ----------
     is_whole
@@ -603,6 +627,10 @@ def _survey(items: Iterable[object], depth: int, simple: Set[type] = SIMPLE_TYPE
 
     0: only objects that need no help from this module. `_RAW`: large bytes and similar objects,
     which pickle would copy. `_ARRAYS`: arrays. `_OTHERS`: objects that may contain arrays.
+
+    This quick look lets `dump` use plain pickle for simple values, and tells it whether all
+    arrays lie directly in lists, tuples and dicts. The result is these flags, combined. Objects
+    of the `simple` types are skipped.
     """
     found = 0
     for item in items:
@@ -649,7 +677,11 @@ def is_bare(obj: object, simple: Set[type] = SIMPLE_TYPES) -> bool:
 
 
 def may_have_bare_arrays(obj: object) -> bool:
-    """Return whether an object is an array, or a container that may have some."""
+    """Return whether an object is an array, or a list, tuple or dict that may hold some.
+
+    Such *bare* arrays arrive read-only, unlike those inside other objects. If there are none,
+    the caller need not decide whether they have to stay writable.
+    """
     is_container = type(obj) in _SEARCHED_TYPES or type(obj) is array_type()
     return is_container and bool(_survey((obj,), _SEARCHED_DEPTH) & (_ARRAYS | _OTHERS))
 
@@ -722,7 +754,12 @@ def _reason(error: Exception) -> str:
 def _locate(
     obj: object, path: tuple[str, ...], error: Exception, above: frozenset[int]
 ) -> tuple[tuple[str, ...], Exception]:
-    """Return the path to the innermost part that cannot be pickled, and its error."""
+    """Return the path to the innermost part that cannot be pickled, and its error.
+
+    The path has labels such as ``['lock']`` or ``.file``, which tell the user where the culprit
+    is. `path` leads to `obj`, whose pickling has raised `error`. `above` has the ids of the
+    objects on that path, so that cycles end.
+    """
     above |= {id(obj)}
     parts = [(label, part) for label, part in _parts_of(obj) if id(part) not in above]
     failure = None

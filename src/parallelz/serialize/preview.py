@@ -38,7 +38,10 @@ _PLAIN = {  # harmless, whatever their arguments are
 
 
 class Thing:
-    """A placeholder for a function, a class or an object in a pickle.
+    """A harmless placeholder for a function, a class or an object in a pickle.
+
+    The dashboard previews a pickle with these in place of the real things, so that it imports
+    and runs none of the user's code.
 
     Attributes
     ----------
@@ -52,16 +55,28 @@ class Thing:
     given: tuple[object, ...]
 
     def __new__(cls, *args: object, **kwargs: object) -> Thing:
-        """Remember how an object is created."""
+        """Create a placeholder that records the positional arguments in `given`.
+
+        In the preview of a pickle, this runs instead of the real class or function. The object
+        can then be shown as, say, ``Point(1, 2)``, although no code of the user has run.
+        """
         made = object.__new__(cls)
         made.given = args
         return made
 
     def __init__(self, *args: object, **kwargs: object) -> None:
-        """Ignore the arguments. This also stands in for setting attributes and items."""
+        """Do nothing, so that previewing a pickle runs none of the real object's code.
+
+        This method also serves as `__setstate__`, `__setitem__`, `append`, `extend` and `add`,
+        with which pickle fills an object. `__new__` has recorded the arguments already.
+        """
 
     def __call__(self, *args: object, **kwargs: object) -> Thing:
-        """Remember that the object was called."""
+        """Return another placeholder of the same name, which records these arguments.
+
+        A pickle may call an object that it has built. A preview must not run the real code, so
+        it only notes the call, to show it as text. Keyword arguments are dropped.
+        """
         return type(self)(*args)
 
     __setstate__ = __setitem__ = append = extend = add = __init__
@@ -86,7 +101,12 @@ class _Reader(pickle.Unpickler):
 
 
 def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
-    """Return a short text for a pickled value, or why there is none."""
+    """Return a short text that shows a pickled value, without running any of its code.
+
+    The dashboard shows the results of tasks this way, because unpickling them could run
+    untrusted code. `data` and `frames` are the pickle and its large buffers. If they cannot be
+    read, the text says so.
+    """
     value, trouble = _read(data, frames)
     return trouble or _clipped(_text(value, DEPTH_MAX), LENGTH_MAX)
 
@@ -96,6 +116,9 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
 
     The name of a positional argument is "". An argument of a map with several items per task is
     the list of its items.
+
+    The dashboard shows these pairs. `data` and `frames` are the pickled call and its large
+    buffers, which are read without running any of their code.
     """
     value, trouble = _read(data, frames)
     match value:
@@ -119,7 +142,11 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
 
 
 def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
-    """Return how many items of a map a task has; None if its arguments do not show that."""
+    """Return how many items of a map a task has; None if its arguments do not show that.
+
+    The dashboard needs that to tell which items of its map a recorded task has run. `data` and
+    `frames` are the task's pickled call, which is read without running any of its code.
+    """
     match _read(data, frames)[0]:
         case (int(kind), tuple(), dict()) if kind & ~(SEEDED | ACTOR) < CHUNK:
             return 1

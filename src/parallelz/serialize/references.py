@@ -42,12 +42,20 @@ class Reference:
         return hash((Reference, self.name))
 
     def resolve(self, namespace: dict[str, object]) -> object:
-        """Evaluate the reference's name or expression in `namespace`, and return the value."""
+        """Evaluate the reference's name or expression in `namespace`, and return the value.
+
+        An engine calls this with its own variables just before it runs the task, which then
+        gets the value in place of the reference.
+        """
         return eval(self.name, namespace)
 
 
 def may_mention_reference(pickled: bytes) -> bool:
-    """Return whether a pickle may contain a `Reference`, which is rare."""
+    """Return whether a pickle may contain a `Reference`, which is rare.
+
+    This only searches the bytes for the name of the class. If it is absent, an engine can skip
+    searching the task's arguments for references to its variables.
+    """
     return pickled.find(_REFERENCE_MARK) >= 0  # `in` takes three times as long
 
 
@@ -57,7 +65,12 @@ _REFERENCE_MARK = Reference.__name__.encode()
 def resolve_references(
     args: tuple[object, ...], kwargs: dict[str, object], namespace: dict[str, object]
 ) -> tuple[tuple[object, ...], dict[str, object]]:
-    """Replace each `Reference` among the arguments by its object."""
+    """Return `args` and `kwargs` with each `Reference` replaced by the value that it names.
+
+    An engine does this before it calls a task's function, so that the task gets variables from
+    `namespace` that were never sent. References directly inside a list, tuple or dict argument
+    are replaced, too.
+    """
     if any(map(_may_refer, args)):
         args = tuple(_resolved(value, namespace) for value in args)
     if kwargs and any(map(_may_refer, kwargs.values())):
@@ -66,7 +79,12 @@ def resolve_references(
 
 
 def column_may_refer(column: Sequence[object]) -> bool:
-    """Return whether the values of one argument in a chunk may contain a `Reference`."""
+    """Return whether the values of one argument in a chunk may contain a `Reference`.
+
+    A chunk is a group of a map's items that run as one task, and `column` has that argument for
+    each item. Only their types are checked. If no column may have a reference to an engine's
+    variable, the engine skips resolving them for each item.
+    """
     return isinstance(column, list | tuple) and not _REFERRING.isdisjoint(map(type, column))
 
 

@@ -76,7 +76,11 @@ class Importable:
         self.settings.inherit(settings)
 
     def source_of(self, name: str) -> Source | None:
-        """Return the shipped or inherited source of a module; None if it uses a local file."""
+        """Return the source of a module as the client has it; None if it uses a local file.
+
+        That source was shipped with a task, or inherited by a fork. The file on this host may
+        differ, so the cache must consult this to know which code a task has run.
+        """
         bundle = self.placed.get(name.partition(".")[0])
         return (self._inherited if bundle is None else bundle.sources).get(name)
 
@@ -153,6 +157,9 @@ class Importable:
         """Return whether the engine's own import of a package has the code in `bundle`.
 
         The packages that it uses must match, too; `bundles` has these by name.
+
+        If so, the engine keeps using the modules that it has imported already, with their
+        state, instead of importing the client's source again.
         """
         return all(
             self._runs(name, module, bundles[top])
@@ -170,7 +177,12 @@ class Importable:
         return source.is_in(file) and os.stat(file).st_mtime < (self.started_s or 0.0)
 
     def _keep(self, bundle: Bundle) -> None:
-        """Record a version of a shipped package as the latest; unload the oldest versions."""
+        """Record a version of a shipped package as the latest; unload the oldest versions.
+
+        Tasks with different versions may alternate on an engine, so the latest few stay
+        imported, with their variables. The limit keeps memory from growing with each edit of
+        the package.
+        """
         kept = [each for each in self._kept.get(bundle.name, ()) if each is not bundle]
         self._kept[bundle.name] = [*kept, bundle][-STATES_COUNT_MAX:]
         for oldest in kept[: 1 - STATES_COUNT_MAX]:
@@ -186,7 +198,12 @@ class _Finder(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a module that a client has sent, or None."""
+        """Tell Python's import system how to load a module that a client has sent.
+
+        The engine's own file is used if it has the same source, because its data files are then
+        available, too. Otherwise the spec runs the source that was sent. Return None for any
+        other module, which is then imported as usual.
+        """
         bundle = importable.placed.get(fullname.partition(".")[0])
         source = None if bundle is None else bundle.sources.get(fullname)
         upload = None if bundle is None else bundle.upload
@@ -222,7 +239,11 @@ _finder = _Finder()
 
 
 class _Loader(SourceFileLoader):
-    """Runs source that a client has sent. Data files come from the client's directory."""
+    """An import loader that runs the source that a client has sent for a module.
+
+    An engine uses it if it lacks the module's file, or has another version. The module keeps
+    the client's path, so its data files are looked for in that directory.
+    """
 
     def __init__(self, name: str, path: str, text: str | None) -> None:
         super().__init__(name, path)
@@ -230,7 +251,12 @@ class _Loader(SourceFileLoader):
         self.origin: str | None = None  # differs from a `path` of another operating system
 
     def get_data(self, path: str) -> bytes:
-        """Return the source, which a task may ship in turn, or the content of another file."""
+        """Return the bytes of a file, or the source that was sent if `path` is the module's.
+
+        That file may be missing or different on this host. A task that submits tasks itself
+        reads the source this way, to ship it in turn. Other paths, such as data files, are read
+        from the disk.
+        """
         if path in (self.path, self.origin) and self._text is not None:
             return self._text.encode()
         return super().get_data(path)
@@ -240,12 +266,15 @@ class _Loader(SourceFileLoader):
         return self._text
 
     def get_code(self, fullname: str) -> CodeType:
-        """Return the compiled text.
+        """Compile the source that the client has sent for this module, to import it.
+
+        The source is also put into `linecache`, so that tracebacks show these lines, whatever
+        file this host has.
 
         Raises
         ------
         ImportError
-            If it was not sent.
+            If the source was not sent, because its package is too large.
         """
         if self._text is None:
             raise ImportError(
@@ -285,7 +314,9 @@ def renew_variables(old: Imported) -> None:
 def _newer(value: Any, old: Imported) -> object:  # noqa: ANN401 - any object
     """Return the new version of a module, function or class from the `old` modules.
 
-    Any other value is returned as it is.
+    `old` has, by name, the modules that were replaced because the client has sent other source.
+    An engine updates its variables with the result, so that they do not run outdated code. Any
+    other value is returned as it is.
     """
     # Not `isinstance`, which asks the object: the user's class may raise anything.
     kind = type(value)
@@ -332,7 +363,12 @@ def _renew_instances(old: Imported) -> None:
 
 
 def _classes_in(owner: ModuleType | type, qualname: str) -> Iterator[type]:
-    """Yield the classes that were defined in a module or class."""
+    """Yield the classes that were defined in a module or class, including nested ones.
+
+    Imported classes are left out. After a reload, the instances of these classes are moved to
+    the new versions. `qualname` is the prefix of their qualified names: "" for a module,
+    "Outer." for a class.
+    """
     module = owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
     for name, value in list(vars(owner).items()):
         is_class = isinstance(value, type) and value.__module__ == module

@@ -43,7 +43,12 @@ _OF_ENGINE = re.compile(
 
 
 def is_of_engine(variable: str) -> bool:
-    """Return whether each engine has its own value of an environment variable by design."""
+    """Return whether each engine has its own value of an environment variable by design.
+
+    Examples are ``SLURM_JOB_ID``, ``OMP_NUM_THREADS`` and ``TMPDIR``. If such a variable
+    differs from the client's, that is no reason to warn the user or to distrust a cached
+    result.
+    """
     return _OF_ENGINE.fullmatch(variable) is not None
 
 
@@ -161,7 +166,11 @@ def _read_xarray(xarray: Module) -> dict[str, object]:
 
 @cache
 def _usual_options(options: Module) -> dict[str, object]:
-    """Return the defaults of xarray, which only a new copy of their module still has."""
+    """Return the default values of xarray's options, by name.
+
+    Only options that differ from them are sent to engines. xarray overwrites its defaults, so
+    this runs a new copy of `options`, the module that defines them.
+    """
     copy = importlib.util.module_from_spec(options.__spec__)
     options.__spec__.loader.exec_module(copy)
     return dict(copy.OPTIONS)
@@ -191,7 +200,12 @@ _NO_STYLE = ("backend", "interactive", "toolbar", "webagg.", "tk.", "macosx.", "
 
 
 def _read_matplotlib(matplotlib: Module) -> dict[str, bytes]:
-    """Return the style as pickles, so that only engines that draw must import matplotlib."""
+    """Return matplotlib's `rcParams` that differ from the defaults, each pickled, by name.
+
+    They are sent with tasks, so that engines draw in the program's style. As pickles, they make
+    only the engines that draw import matplotlib. Parameters about the screen, such as the
+    backend, are left out.
+    """
     found = {}
     for name, value in dict.items(matplotlib.rcParams):
         usual = dict.get(matplotlib.rcParamsDefault, name)
@@ -239,7 +253,11 @@ def _write_locale(locale: Module, names: dict[str, str]) -> None:
 
 
 def _read_cosmology(cosmology: Module) -> str:
-    """Return the default cosmology as YAML, because its pickle changes when it is used."""
+    """Return astropy's default cosmology as YAML, or "" if the program has not set it.
+
+    It is sent with tasks, so that engines compute with the same one. A pickle would not do,
+    because it changes when the cosmology is used, and would look like another setting.
+    """
     state = cosmology.default_cosmology
     if isinstance(state._value, str | None):  # the program has not set it
         return ""
@@ -416,7 +434,11 @@ _SETTINGS = {
 
 
 class ProgramSettings:
-    """Reads this program's process-wide settings, such as the precision of `decimal`."""
+    """Reads this program's process-wide settings, such as the precision of `decimal`.
+
+    The client sends them with its functions. With the defaults, engines would silently return
+    other results than the program itself.
+    """
 
     def __init__(self) -> None:
         self._seen: list[tuple[Callable[[], object], object]] = []
@@ -424,7 +446,9 @@ class ProgramSettings:
     def have_changed(self) -> bool:
         """Return whether any setting may have changed since the last call of `current`.
 
-        This runs for each task.
+        These are process-wide settings of libraries, such as the precision of `decimal`, which
+        are sent with tasks. This quick check runs for each task, so that all settings need only
+        be read again after a change.
         """
         for look, value in self._seen:  # noqa: SIM110 - `any` takes twice as long
             if look() != value:
@@ -432,7 +456,11 @@ class ProgramSettings:
         return False
 
     def current(self) -> Settings:
-        """Return all settings that differ from their defaults."""
+        """Return the program's library settings that differ from their defaults, by module.
+
+        An example is the precision of `decimal`. They are sent with functions, so that engines
+        compute the same results. `have_changed` compares with the state at this call.
+        """
         seen: list[tuple[Callable[[], object], object]] = []
         found: dict[str, object] = {}
         for name, setting in _SETTINGS.items():
@@ -451,7 +479,12 @@ class ProgramSettings:
 
 
 def _read(name: str) -> tuple[str, object]:
-    """Return `name` and this process's settings of that module, or None if it has none."""
+    """Return `name` and this process's current settings of the library of that name.
+
+    An example is the precision and rounding of "decimal". The second value is None if the
+    library is not imported or lacks the setting. An engine compares such readings to find what
+    tasks and initializers have changed.
+    """
     try:
         return name, _SETTINGS[name].read(sys.modules[name])
     except (KeyError, AttributeError):
@@ -509,7 +542,12 @@ class EngineSettings:
                 _SETTINGS[name].write(sys.modules[name], expected)
 
     def override(self, overrides: Mapping[str, Override]) -> None:
-        """Apply the library settings made by initializers, replacing earlier overrides."""
+        """Apply the library settings made by initializers, replacing earlier overrides.
+
+        `overrides` has them by module, such as the precision of `decimal`. They take precedence
+        over the program's own settings. An engine swaps them when it turns to the tasks of
+        another client or pool, which has other initializers.
+        """
         self._overrides = overrides
         self.use(self._of_program)
 
@@ -532,7 +570,12 @@ class EngineSettings:
             self.override({**self._overrides, **overrides})
 
     def use(self, settings: Settings) -> None:
-        """Use the settings of a program, and the engine's own for everything else."""
+        """Apply a program's library settings to this engine, so that its tasks compute alike.
+
+        `settings` has them by module, such as the precision of `decimal`. All others return to
+        the engine's own values. A value that an initializer has set wins until the program
+        changes its own. A library that is not imported yet gets its setting when it is.
+        """
         self._of_program = settings
         for name, override in self._overrides.items():
             if settings.get(name) == override.of_program:

@@ -10,7 +10,12 @@ from parallelz.serialize.reducers.table import MAIN_MODULES
 
 
 def script_globals() -> dict[str, object]:
-    """Return the globals of the script, which are not those of ``__main__`` in a profiler."""
+    """Return the global variables of the user's running script.
+
+    They are taken from the script's frame on the call stack, because under a profiler such as
+    cProfile, ``sys.modules["__main__"]`` is the profiler. That module is used only if there is
+    no such frame.
+    """
     frame: Any = sys._getframe()
     while frame is not None and frame.f_globals.get("__name__", "") not in MAIN_MODULES:
         frame = frame.f_back
@@ -18,11 +23,19 @@ def script_globals() -> dict[str, object]:
 
 
 def cells() -> list[str]:
-    """Return the source of each cell that IPython or Jupyter has run; [] in a script."""
+    """Return the source of each cell that IPython or Jupyter has run; [] in a script.
+
+    In a notebook, these are the program's text, which is searched for imports and calls. Their
+    count also shows whether another cell has run since an earlier check.
+    """
     found = vars(sys.modules["__main__"]).get("_ih")
     return found if type(found) is list else []
 
 
 def script_texts() -> list[str]:
-    """Return the cells that have run, or the text of the script."""
+    """Return the source of the user's program: the cells that have run, or the script.
+
+    A script is a list of one text. Callers search it for what no function shows, such as the
+    modules that the program imports or the calls that it makes at the top level.
+    """
     return cells() or ["".join(linecache.getlines(str(script_globals().get("__file__"))))]

@@ -27,7 +27,12 @@ _cluster_dir: Path | None = None
 
 
 def keep_in(cluster_dir: Path | None) -> None:
-    """Store uploads in this private directory of the cluster; None: in a temporary one."""
+    """Set where this engine stores the files that clients upload.
+
+    `cluster_dir` is the cluster's private directory on the controller's host, which is removed
+    with the cluster, so no uploads are left behind. With None, as on other hosts, they go among
+    the temporary files.
+    """
     global _cluster_dir
     _cluster_dir = cluster_dir
 
@@ -61,7 +66,11 @@ def hold(name: str, write: Callable[[Path], object]) -> Path:
 
 
 def is_held(path: str) -> bool:
-    """Return whether a path lies in this host's copy of an upload that this process uses."""
+    """Return whether a path lies in this host's copy of an upload that this process uses.
+
+    The cache need not watch such a file when a task reads it, because the key of the result
+    covers the upload's content already.
+    """
     return not _held.keys().isdisjoint(path.split(os.sep))
 
 
@@ -99,6 +108,9 @@ def _root() -> Path:
 @contextlib.contextmanager
 def _locked_root() -> Iterator[Path]:
     """Create the directory for this user's uploads, and lock it for a ``with`` block.
+
+    The engines of a host share it. The lock keeps one of them from deleting an upload while
+    another is writing it or starting to use it.
 
     Raises
     ------

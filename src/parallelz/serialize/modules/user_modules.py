@@ -54,7 +54,10 @@ _WORD = re.compile(r"[^\W\d]\w*")
 
 
 class UserModules:
-    """The user's own modules, in the state in which this process runs them.
+    """A snapshot of the user's own modules, in the state in which this process runs them.
+
+    These modules are not installed, so engines may lack them or have other versions.
+    `needed_by` picks the sources to send with a function.
 
     Parameters
     ----------
@@ -89,7 +92,12 @@ class UserModules:
         self._made: dict[tuple[frozenset[str], tuple[str, ...]], Modules] = {}
 
     def needed_by(self, pickled: bytes) -> Modules:
-        """Return the modules that a pickled function or its arguments may need."""
+        """Return the user's modules that a pickled function or its arguments may need.
+
+        Their sources are sent with the function, along with the program's library settings, so
+        that engines can import them. They include those that `pickled` names, those that the
+        script refers to, and all that these use.
+        """
         names: set[str] = set()
         if self._inside:
             names = {name for name in self._inside if name.encode() in pickled}
@@ -106,7 +114,11 @@ class UserModules:
         return made
 
     def _calling(self) -> set[str]:
-        """Return the user module that is making the current call, if there is one."""
+        """Return the top-level name of the nearest user module on the call stack, in a set.
+
+        The set is empty if there is none. That module is submitting the task, and is sent along
+        because the arguments may be instances of classes that it defines or imports.
+        """
         for frame, _ in walk_stack(sys._getframe()):
             if (name := _top(frame.f_globals.get("__name__") or "")) in self._inside:
                 return {name}
@@ -129,7 +141,9 @@ class UserModules:
     def _together(self, names: Iterable[str], arguments: tuple[str, ...]) -> Modules:
         """Bundle these top-level modules, and all that they use, with the program's settings.
 
-        `arguments` is the command line that engines put into `sys.argv`, or () to leave theirs.
+        The result travels with a function, so that an engine imports the same code and computes
+        with the same library settings as the client. `arguments` is the command line that
+        engines put into `sys.argv`, or () to leave theirs.
         """
         uses = {name: self._used_by(name) for name in names}
         chosen = sorted(set(uses).union(*uses.values()))
@@ -153,7 +167,12 @@ class UserModules:
         return Bundle(name, digest_of(covered), uses, sources, self.uploads.get(name))
 
     def with_users(self, names: Iterable[str]) -> set[str]:
-        """Return the modules in the packages of `names`, and in packages that may use those."""
+        """Return the user's modules in the packages of `names`, or in packages that use those.
+
+        If the state of the modules `names` has changed, any of these may have kept a value that
+        was derived from the old state. A package counts as a user if its source mentions the
+        other, also indirectly.
+        """
         tops = set(map(_top, names))
         users = (top for top in self._inside if top in tops or self._used_by(top) & tops)
         return {name for top in users for name in self._inside[top]}
@@ -162,6 +181,8 @@ class UserModules:
         """Return the user's other top-level modules that this one may use, also indirectly.
 
         A module counts as used if its name occurs anywhere in the source.
+
+        They must be sent to engines along with it, or its imports would fail there.
         """
         found = {name}
         waiting = [name]
@@ -191,7 +212,12 @@ def words_in(text: str) -> frozenset[str]:
 
 
 class _Known(NamedTuple):
-    """An imported module, as it was when its source was read."""
+    """The record of one of the user's imported modules, with the source that it runs.
+
+    It saves reading the file again, which may have been edited since. Another `spec` shows that
+    the module was reloaded, and another `patched` text that IPython's autoreload has changed
+    it.
+    """
 
     spec: ModuleSpec  # each import and reload creates another one
     source: Source
@@ -199,7 +225,11 @@ class _Known(NamedTuple):
 
 
 class _ModuleTracker:
-    """Notices when the user imports, removes or reloads their own modules."""
+    """Notices when the user imports, removes or reloads their own modules.
+
+    Functions are sent with the sources of these modules, so that engines run the same code as
+    the client. Each file is read once per import, because the user may edit it afterwards.
+    """
 
     def __init__(self) -> None:
         self._now = UserModules({}, frozenset(), {}, {})
@@ -240,7 +270,8 @@ class _ModuleTracker:
     def want(self, names: Iterable[str]) -> bool:
         """Also ship these modules if they are the user's, even if they are not imported here.
 
-        Return whether this changes anything.
+        That is needed for a module that only a task imports, as by an ``import`` inside its
+        function. Return whether this changes what is sent to engines.
         """
         new = [name for name in names if name not in self._wanted]
         before = self._now
@@ -250,7 +281,11 @@ class _ModuleTracker:
         return self._now is not before
 
     def bring(self, upload: Upload) -> None:
-        """Make an uploaded module or package importable in all tasks."""
+        """Make an uploaded module or package importable in all tasks.
+
+        Its sources are sent with every function from then on, even if the program has not
+        imported it. An upload that is no module or package, such as a data file, is ignored.
+        """
         path = Path(upload)
         name = module_in(path)
         if name is not None:
@@ -270,7 +305,12 @@ class _ModuleTracker:
         self._late.clear()
 
     def _refresh(self) -> UserModules:
-        """Read the modules that are new or have changed; return the current state."""
+        """Read the sources of the user's modules that are new or changed; return all of them.
+
+        The result is what gets sent to engines with functions, and includes the program's
+        library settings. It is the same object as before if nothing has changed, so callers can
+        detect a change by identity.
+        """
         known = {name: self._read(name, spec) for name, spec in _own_specs()}
         self._known = {name: each for name, each in known.items() if each is not None}
         sources = self._uploaded | {name: each.source for name, each in self._known.items()}
@@ -309,12 +349,20 @@ end_cell = _watch.end_cell
 
 
 def is_own(module_name: str | None) -> bool:
-    """Return whether a module is a script, a notebook or another module of the user."""
+    """Return whether a module is a script, a notebook or another module of the user.
+
+    Installed libraries are not. Engines are expected to have those, whereas the user's own code
+    is sent to them, and is searched for the variables that it reads and sets.
+    """
     return module_name in MAIN_MODULES or module_name in current().sources
 
 
 def _own_specs() -> Iterator[tuple[str, ModuleSpec]]:
-    """Yield the user's own modules among those that are imported."""
+    """Yield the name and spec of each imported module that is the user's own.
+
+    These are the modules that are not installed, so their sources must be sent to engines. The
+    main script is left out.
+    """
     for name, module in sys.modules.copy().items():
         spec: ModuleSpec | None = getattr(module, "__spec__", None)
         if (
@@ -334,9 +382,11 @@ def _warn_of_new_file(name: str, spec: ModuleSpec) -> None:
 
 
 def _patched_text(name: str) -> str | None:
-    """Return the source of a module as IPython's autoreload last saw it.
+    """Return the source of a module as IPython's autoreload last saw it, or None.
 
-    It often changes the functions of a module in place, without importing the module again.
+    autoreload often changes the functions of a module in place, without importing the module
+    again. A change in this text reveals that, so that engines get the edited source, too. None
+    means that autoreload is not loaded or does not know the module.
     """
     if "IPython.extensions.autoreload" not in sys.modules:
         return None

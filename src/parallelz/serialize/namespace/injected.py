@@ -41,7 +41,12 @@ class Globals(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """A callback that restores other state that a function needs, such as that of a class."""
+    """A callback that restores other state that a function needs, such as that of a class.
+
+    It is stored among the globals that came with the function, and runs whenever these are set
+    again before a call. That is needed because another function may have brought another state
+    meanwhile.
+    """
 
     restore: Callable[[], None]
 
@@ -63,7 +68,11 @@ class Binding(NamedTuple):
 
     @property
     def is_set(self) -> bool:
-        """Whether a user has set this global on the engine, and no function brought it."""
+        """Whether a user has set this global on the engine, and no function brought it.
+
+        A `push` or an assignment in a task does that. The copies that the same program's
+        functions bring do not overwrite such a value.
+        """
         return self.value is not MISSING and not self.is_injected
 
     @property
@@ -129,7 +138,11 @@ class InjectedGlobals:
         self.is_of_fork = True
 
     def use_scope(self, scope: Scope) -> None:
-        """Switch to the copies of globals that belong to a pool, or to the client itself."""
+        """Switch to the copies of globals that belong to a pool, or to the client itself.
+
+        Later functions that are unpickled then share their mutable globals only within that
+        `scope`, so that the tasks of one pool do not see the changes of another.
+        """
         if scope != self.scope:
             self.loans.clear()
             self.scope = scope
@@ -154,7 +167,12 @@ class InjectedGlobals:
         self._program = program
 
     def unshadow(self) -> None:
-        """Restore the globals that users had set, and that a function's values have hidden."""
+        """Restore the globals that users had set, and that a function's values have hidden.
+
+        A value is hidden while it belongs to another program, or to IPython, and a function has
+        brought a global of the same name. Its owner must find it again afterwards. A global
+        that a task has assigned meanwhile keeps that value.
+        """
         for name, value in self._shadowed.items():
             # Otherwise a task has assigned to the name.
             if self.namespace.get(name, MISSING) is self._injected.get(name, MISSING):
@@ -163,13 +181,23 @@ class InjectedGlobals:
         self._shadowed.clear()
 
     def set_by_users(self) -> dict[str, object]:
-        """Return the globals that users have set here, and that no function would bring."""
+        """Return the globals that users have set on this engine, as by `push`, by name.
+
+        Those that came with functions, and the names of Python and IPython, are left out. No
+        function would bring the others again, so they may be lost if the engine is replaced, as
+        for a memory leak.
+        """
         own = {name: each.value for name, each in self.bindings().items() if each.is_set}
         own |= self._shadowed
         return {name: each for name, each in own.items() if not _OF_ENGINE.fullmatch(str(name))}
 
     def claim(self, names: Iterable[str]) -> None:
-        """Mark globals as set by the present program, so that no function replaces them."""
+        """Mark globals as set by the present program, so that no function replaces them.
+
+        Functions arrive with copies of the client's globals, which overwrite those of earlier
+        functions. A value that the user has put on the engine, as by `push` or an initializer,
+        must win over these copies.
+        """
         for name in names:
             self._injected.pop(name, None)
             self._owned.pop(name, None)
@@ -179,12 +207,19 @@ class InjectedGlobals:
         """Let functions replace these globals again, even if tasks have assigned them.
 
         This concerns only globals that a function had brought.
+
+        Normally a global that a task has assigned counts as set by the user, so the engine
+        keeps it instead of the value that the next function brings from the program.
         """
         for name in self._injected.keys() & names & self.namespace.keys():
             self._injected[name] = self.namespace[name]
 
     def binding(self, name: str) -> Binding:
-        """Return the present value of a global, and who has put it there."""
+        """Return the present value of a global, and who has put it there.
+
+        It has either come with a function, or a program has set it, as by `push`. `bind` can
+        restore both later. For an undefined name, the value is `MISSING`.
+        """
         value, owned = self.namespace.get(name, MISSING), self._owned.get(name)
         is_injected = name in self._injected and value is self._injected[name]
         return Binding(
@@ -192,11 +227,21 @@ class InjectedGlobals:
         )
 
     def bindings(self) -> dict[str, Binding]:
-        """Return the value and origin of every global, by name."""
+        """Return the value and origin of every global, by name.
+
+        The origin says whether it came with a function, or which program has set it. Such a
+        snapshot is taken before an initializer runs, so that its assignments can be found and
+        undone for other clients.
+        """
         return {name: self.binding(name) for name in list(self.namespace)}
 
     def bind(self, name: str, binding: Binding) -> None:
-        """Give a global the value and origin that `binding` has saved, or delete it."""
+        """Give a global the value and origin that `binding` has saved, or delete it.
+
+        This swaps the globals that initializers have set when the engine turns to the tasks of
+        another client or pool. The origin decides whether a function's own value may replace
+        the global. It is deleted if `binding` has no value.
+        """
         self.claim([name])
         if binding.value is MISSING:
             self.namespace.pop(name, None)
@@ -208,7 +253,11 @@ class InjectedGlobals:
             self._owned[name] = _Owned(binding.program, binding.value)
 
     def assigned_since(self, before: Mapping[str, Binding]) -> Iterator[str]:
-        """Yield the globals that users have set or deleted since `bindings` gave `before`."""
+        """Yield the globals that users have set or deleted since `bindings` gave `before`.
+
+        This shows what an initializer has set, so that it can be undone for the tasks of other
+        clients and pools. Globals that only came with functions do not count.
+        """
         # A shadowed name may have been assigned the very object that was hidden.
         self.claim([name for name in self._shadowed if self.binding(name).is_set])
         self.unshadow()
@@ -249,7 +298,11 @@ class InjectedGlobals:
         self._shadowed.clear()
 
     def forget_replaced(self) -> None:
-        """Drop the references to values that are no longer globals; they may be large."""
+        """Drop this tracker's references to values that are no longer globals.
+
+        It remembers each value that a program has set. After a cell has deleted or reassigned
+        such a variable, that reference would keep the old value in memory, which may be large.
+        """
         for name, owned in list(self._owned.items()):
             if name not in self._shadowed and self.namespace.get(name) is not owned.value:
                 del self._owned[name]
@@ -259,6 +312,9 @@ class InjectedGlobals:
 
         Return whether it was set aside, so that the caller may replace it. `unshadow` restores
         it.
+
+        On an engine that several programs share, a function thus sees its own program's value,
+        and the other value is not lost.
         """
         owned = self._owned.get(name)
         is_of_other = (
@@ -273,7 +329,12 @@ class InjectedGlobals:
         return False
 
     def take(self, sent: Globals) -> None:
-        """Set the globals that have arrived with a function, and record why others have not."""
+        """Set the globals that have arrived with a function, and record why others have not.
+
+        The function then finds the client's values in the engine's namespace, unless the user
+        has set these names here. The reasons explain a later NameError. Within a `collecting`
+        block, `sent` is also added to that block's record.
+        """
         self.inject(sent.injected)
         self.withhold(sent.withheld)
         if self.collected is not None:
@@ -282,7 +343,11 @@ class InjectedGlobals:
 
     @contextlib.contextmanager
     def collecting(self) -> Iterator[Globals]:
-        """Yield a record of the globals that arrive with functions unpickled in the block."""
+        """Yield a record of the globals that arrive with functions unpickled in the block.
+
+        A function or class is unpickled only once, but others may overwrite its globals later.
+        With the record, the engine can set them again before each use.
+        """
         before, self.collected = self.collected, Globals({}, {})
         try:
             yield self.collected
@@ -310,19 +375,31 @@ class InjectedGlobals:
                     value.__dict__ = self.attributes[name]
 
     def require(self, values: Mapping[str, object]) -> None:
-        """Assign the names that a function gets by `parallelz.require`."""
+        """Set the globals that a function has declared with `parallelz.require`.
+
+        `values` has them by name. They are set like other globals that come with a function,
+        but are also remembered: the program need not have such variables, and `withhold` would
+        otherwise delete them as stale.
+        """
         self._required.update(values)
         self.inject(values)
 
     def restore_later(self, key: str, restore: Callable[[], None]) -> None:
-        """Call `restore` before each further call of the function that is being loaded."""
+        """Call `restore` before each further call of the function that is being loaded.
+
+        A function is unpickled only once, but another one may change state that it needs
+        meanwhile, such as the attributes of a class. `key` names that state; a later callback
+        with the same key replaces this one.
+        """
         if self.collected is not None:
             self.collected.injected[key] = Restored(restore)
 
     def variable(self, version: str, value: object) -> Variable:
         """Return the engine's copy of a global with this version, or store `value` as that.
 
-        Tasks may have changed an existing copy.
+        Each function arrives with its own copy, `value`, but all must see one object, as they
+        do in the program. So the first copy of each version is kept, with any changes that
+        tasks have made. The client changes `version` when its own value changes.
         """
         key = version if version in self.scope.shared_versions else self.scope.name + version
         known = self._variables.get(key)
@@ -334,6 +411,9 @@ class InjectedGlobals:
         """Record why these globals were not sent, and delete what earlier functions brought.
 
         `reasons` has a text for each name, or "" if the program has no such variable.
+
+        `hint` adds that text to a NameError. Without the deletion, the function would silently
+        read a stale value that came with another function.
         """
         self._withheld.update(reasons)
         for name in reasons.keys() & self.namespace.keys():
@@ -354,19 +434,31 @@ class InjectedGlobals:
         self._withheld.update(reasons)
 
     def renew(self, name: str, value: object) -> None:
-        """Replace a global with its version from a reloaded module, even if the user set it."""
+        """Replace a global with its version from a reloaded module, even if the user set it.
+
+        After the user has reloaded a module, the engine's variables would otherwise still refer
+        to its old functions and classes. The global keeps its origin.
+        """
         if self._injected.get(name, MISSING) is self.namespace.get(name):
             self._injected[name] = value
         self.namespace[name] = value
 
     def drop(self, name: str, reason: str) -> None:
-        """Delete a name, even if the user has set it, and record why."""
+        """Delete a global of the engine, even if the user has set it, and record why.
+
+        This is for a value from an outdated module whose new version cannot be imported. A task
+        that reads it then gets a NameError with `reason`, instead of running old code.
+        """
         self._injected.pop(name, None)
         self.namespace.pop(name, None)
         self._withheld[name] = reason
 
     def hint(self, name: str) -> str:
-        """Return why a name was not sent, or "" if nothing is known about it."""
+        """Return a sentence on why the client did not send a global, or "" if that is unknown.
+
+        It is added as a note to the NameError of a task that reads the global, so that the user
+        sees why a variable of the program is missing on the engine.
+        """
         reason = self._withheld.get(name)
         return f"the client did not send its {name!r}, because it {reason}" if reason else ""
 
@@ -375,19 +467,31 @@ _current = InjectedGlobals(sys.modules["__main__"].__dict__)
 
 
 def current_injected_globals() -> InjectedGlobals:
-    """Return the tracker of the namespace that functions of ``__main__`` use here."""
+    """Return the object that manages the globals of functions of ``__main__`` here.
+
+    On an engine, it holds the user's namespace, and knows which names came with functions and
+    which ones users have set. Unpickling a function sets its globals through this object.
+    """
     return _current
 
 
 def set_namespace(namespace: dict[str, object]) -> InjectedGlobals:
-    """Set the globals of functions of ``__main__`` that are unpickled from now on."""
+    """Make `namespace` the globals of functions of ``__main__`` unpickled from now on.
+
+    The functions of the user's script thus share one namespace on an engine, as they do in the
+    script. Return the object that tracks who has set each of these globals.
+    """
     if _current.namespace is not namespace:
         use_injected_globals(InjectedGlobals(namespace))
     return _current
 
 
 def use_injected_globals(injected_globals: InjectedGlobals) -> InjectedGlobals:
-    """Use this tracker for functions of ``__main__``; return the previous one."""
+    """Choose the namespace for functions of ``__main__`` that are unpickled from now on.
+
+    `injected_globals` holds that namespace, and sets the globals that arrive with the functions
+    in it. Return the previous one, so that the caller can put it back after loading.
+    """
     global _current
     before, _current = _current, injected_globals
     return before

@@ -48,7 +48,11 @@ class Variable:
 
 
 def plain(values: Mapping[str, object]) -> dict[str, object]:
-    """Return the values without their versions."""
+    """Return a function's globals by name, with each `Variable` replaced by its value.
+
+    Mutable globals travel wrapped in a `Variable`, which adds a version. The wrappers must be
+    removed before the values are put into the function's ``__globals__``.
+    """
     return {
         name: value.value if type(value) is Variable else value
         for name, value in values.items()
@@ -56,10 +60,11 @@ def plain(values: Mapping[str, object]) -> dict[str, object]:
 
 
 def can_change(value: object) -> bool:
-    """Return whether functions are supposed to change objects of this kind.
+    """Return whether tasks can be expected to change a value in place, like a dict or list.
 
-    Values that are hashed by content, such as strings and dates, are not. Arrays are read-only
-    on engines.
+    Such a global is sent with a version, so that all functions on an engine share one copy of
+    it. Values that are hashed by content, such as strings and dates, do not count. Nor do
+    cached functions, or arrays, which are read-only on engines.
     """
     kind = type(value)
     is_by_identity = kind.__hash__ in (None, object.__hash__)
@@ -77,13 +82,22 @@ class Writers(NamedTuple):
     may_write: bool
 
     def replace_any_of(self, earlier: Mapping[str, object]) -> bool:
-        """Return whether any of these functions differs from its namesake in `earlier`."""
+        """Return whether the user has redefined any of these functions since `earlier`.
+
+        `earlier` has, by name, the code of the functions that may have changed a global on
+        engines. What the old code has stored there, as in a memo, is stale after a
+        redefinition, so engines need a fresh copy of the global.
+        """
         return any(earlier.get(name, code) != code for name, code in self.code.items())
 
 
 @dataclass
 class Sent:
-    """A client's record of a global's value as it was last sent, with its version."""
+    """A client's record of a global's value as it was last sent, with its version.
+
+    When the next function reads that global, the client compares digests. If the value is
+    unchanged, it keeps its version, and engines keep using the copy that they have.
+    """
 
     value: object  # keeps it alive, so that its id is not reused
     members: Members
@@ -95,7 +109,10 @@ class Sent:
 
 
 class SentVariables:
-    """Assigns versions to the variables of a program.
+    """A client's record of the mutable globals that it has sent, which gives each a version.
+
+    An engine keeps one copy of each version, so that all functions see the same object there.
+    The version changes when the program changes the value, and engines then use the fresh copy.
 
     Parameters
     ----------
@@ -147,7 +164,12 @@ class SentVariables:
         return number
 
     def reset_written(self) -> None:
-        """Make engines get fresh copies of the values that tasks may have changed."""
+        """Make engines get fresh copies of the globals that tasks may have changed.
+
+        Engines keep their copy of a global, such as a dict that tasks fill, until its version
+        changes. This gives such globals another version, so that the next map starts from the
+        program's values again.
+        """
         for key in [key for key, sent in self._sent.items() if sent.writers]:
             del self._sent[key]
         for key in [key for key, (_, writers) in self._large.items() if writers]:
@@ -159,6 +181,9 @@ class SentVariables:
 
         `values` has the mutable objects of each value. Both dicts are keyed by the ids of the
         values.
+
+        The client sends those globals again along with `values`, so that the objects which they
+        share in the program are shared on engines, too.
         """
         others = dict(self._sent) if values else {}
         found = {key: others.pop(key) for key in values if key in others}
@@ -174,6 +199,9 @@ class SentVariables:
         """Return whether this is still the latest version of a global that was sent.
 
         Any thread may call this at any time.
+
+        If not, the cached pickle of a function that contains `variable` is outdated, and the
+        client must pickle the function again.
         """
         known = self._sent.get(id(variable.value))
         if known is None or known.version != variable.version:
@@ -184,14 +212,23 @@ class SentVariables:
 
 
 class SentTogether(NamedTuple):
-    """The versioned globals that were pickled with one function, to check them later."""
+    """The globals that were pickled with one function, with the versions they had then.
+
+    The client reuses a function's pickle only while these versions are the latest. Otherwise
+    engines would use outdated copies. `among` assigns the versions, and `reset_count` is how
+    often it had reset large values by then.
+    """
 
     among: SentVariables
     variables: Sequence[Variable]
     reset_count: int
 
     def are_latest(self) -> bool:
-        """Return whether all these globals still have the versions that they were sent with."""
+        """Return whether all these globals still have the versions that they were sent with.
+
+        Only then may the client reuse the pickle of the function that they were sent with.
+        Otherwise that function would see other copies on an engine than later functions do.
+        """
         if self.reset_count != self.among.reset_count:
             return False
         return not self.variables or all(map(self.among.is_latest, self.variables))

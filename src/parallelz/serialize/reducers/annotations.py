@@ -32,7 +32,9 @@ _VALUE, _FORWARDREF, _STRING = 1, 3, 4  # of `annotationlib.Format`
 def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
     """Return the annotations of a function or class, without any fallback for errors.
 
-    If evaluating them fails, return ``{"": owner.__annotate__}``.
+    This is the quick way to read them, for checking whether code has changed since it was
+    pickled. Python 3.14 evaluates them on demand, which may fail, as for an undefined name.
+    Then return ``{"": owner.__annotate__}``, from which `annotations_of` can still get them.
     """
     is_stored = not ARE_LAZY and type(owner) is not FunctionType
     try:
@@ -44,7 +46,12 @@ def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
 
 
 def annotations_of(owner: Any) -> Mapping[str, object]:  # noqa: ANN401 - a function or class
-    """Return the annotations of a function or class, or the result of ``__annotate__``."""
+    """Return the annotations of a function or class, in a form that can be sent with it.
+
+    `owner` may also be an ``__annotate__`` function, with which Python 3.14 computes them on
+    demand. If that fails, as for an undefined name, they are returned as forward references or
+    strings, and as a last resort as an empty dict.
+    """
     annotate = owner if is_annotate(owner) else None
     if annotate is None and "" not in (found := evaluated(owner)):
         return found
@@ -58,12 +65,22 @@ def annotations_of(owner: Any) -> Mapping[str, object]:  # noqa: ANN401 - a func
 
 
 def are_read_by(words: Set[str]) -> bool:
-    """Return whether code that uses these names reads annotations."""
+    """Return whether code that uses the names in `words` may read type annotations.
+
+    An example is code that calls `get_type_hints`. Only then can annotations affect a result,
+    so that the types which they name must be sent along, and must count in the key of a cached
+    result.
+    """
     return bool(words & _READERS or ("signature" in words and words & _IN_SIGNATURES))
 
 
 def types_named_by(owner: FunctionType | type) -> Iterator[tuple[dict[str, Any], str]]:
-    """Yield the types and modules that quoted annotations name, as namespace and name."""
+    """Yield the global types and modules that the quoted annotations of `owner` name.
+
+    Each is a pair of the namespace and the name in it. For ``def f(x: "Point")``, the code
+    never mentions `Point`, but the class must be sent along, or `typing.get_type_hints` would
+    fail on the engine.
+    """
     if type(owner) is FunctionType:
         namespace = owner.__globals__
     else:
@@ -80,7 +97,11 @@ def types_named_by(owner: FunctionType | type) -> Iterator[tuple[dict[str, Any],
 
 
 def is_annotate(value: object) -> bool:
-    """Return whether this is the function with which Python computes annotations."""
+    """Return whether this is an ``__annotate__`` function, which Python 3.14 generates.
+
+    It computes annotations on demand, and refers to the whole script or class. So it is not
+    pickled like other functions: its result is sent instead.
+    """
     return ARE_LAZY and type(value) is FunctionType and is_annotation(value.__code__)
 
 
@@ -95,13 +116,22 @@ class Annotate:
         self.annotations = annotations or {}
 
     def __call__(self, form: int, /) -> dict[str, object]:
-        """Return the annotations in a format of `annotationlib`."""
+        """Return the annotations that came with an unpickled function, by parameter name.
+
+        Python 3.14 calls this as the function's ``__annotate__``. `form` is a value of
+        `annotationlib.Format`: for ``STRING`` they are converted to text, and otherwise
+        returned as they are.
+        """
         named = self.annotations.items()
         return {name: as_text(each) if form == _STRING else each for name, each in named}
 
 
 def set_annotations(function: Any, annotations: Mapping[str, object]) -> None:  # noqa: ANN401
-    """Give a function the annotations that came with it."""
+    """Give an unpickled function the type annotations that were sent with it.
+
+    Python 3.14 computes annotations on demand, so there this sets ``__annotate__``, which
+    `functools.wraps` copies. Earlier versions get ``__annotations__``.
+    """
     if ARE_LAZY:
         function.__annotate__ = Annotate(annotations)
     else:
@@ -109,7 +139,11 @@ def set_annotations(function: Any, annotations: Mapping[str, object]) -> None:  
 
 
 def as_text(annotation: object) -> str:
-    """Return an annotation as one would write it in quotes."""
+    """Return a type annotation as a string, as one would write it in quotes.
+
+    For example, the class `int` gives "int", and a `ForwardRef` gives its text. An unpickled
+    function needs this when Python asks for its annotations as strings.
+    """
     if type(annotation) is str:
         return annotation
     if type(annotation) is ForwardRef:
@@ -121,7 +155,11 @@ def as_text(annotation: object) -> str:
 
 
 def reduce_forward_ref(name: Any) -> object:  # noqa: ANN401 - differs between Pythons
-    """Return how to create a `ForwardRef` without the globals and the class that it holds."""
+    """Return a reduce value that pickles a `ForwardRef` as its text alone.
+
+    On Python 3.14, such a reference to an undefined name may hold the globals, class or cell in
+    which it arose, and these must not be sent with it. One that holds none is pickled as usual.
+    """
     held = (getattr(name, each, None) for each in ("__globals__", "__owner__", "__cell__"))
     if all(each is None for each in held):
         return name.__reduce_ex__(5)

@@ -29,7 +29,11 @@ def loses_attributes(kind: type) -> bool:
 
 
 def reduce_with_attributes(array: Array) -> object:
-    """Return a reduce value for an array subclass that keeps its picklable attributes."""
+    """Return a reduce value for an array subclass that keeps its picklable attributes.
+
+    numpy's own pickle has only the elements, so an attribute such as a unit would be missing on
+    the worker. Attributes that cannot be pickled are left out.
+    """
     found: Any = object.__getstate__(array)  # its dict, or a pair of that and its slots
     attributes, slots = (
         {name: value for name, value in (each or {}).items() if _is_picklable(value)}

@@ -35,7 +35,11 @@ _ONE_REFERENCE = 2  # `sys.getrefcount` also counts its own argument
 
 
 def array_type() -> type | None:
-    """Return the type of numpy arrays, or None if numpy is not imported."""
+    """Return the type of numpy arrays, or None if numpy is not imported.
+
+    Callers can thus recognize arrays without importing numpy, which is slow and may not be
+    installed. A program that has not imported it has no arrays.
+    """
     return getattr(sys.modules.get("numpy"), "ndarray", None)
 
 
@@ -52,7 +56,11 @@ def is_constant(value: Array) -> bool:
 
 
 def reduce_bare_array(array: Array) -> tuple[object, ...]:
-    """Return, for pickle, how to create an equal, read-only array."""
+    """Return a reduce value for pickle that makes a numpy array arrive read-only.
+
+    This is for a *bare* array: one that stands alone, or only in lists, tuples and dicts.
+    Because it is read-only, all its readers can share the same memory.
+    """
     return reduce_inner_array(array, is_bare=True)
 
 
@@ -72,19 +80,31 @@ def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, 
 
 
 def is_private(array: Array) -> bool:
-    """Return whether numpy owns an array's memory, so that no other process shares it."""
+    """Return whether numpy owns an array's memory, so that no other process shares it.
+
+    Such an array can be pickled at once. Any other one may lie in shared memory or in a mapped
+    file, and may have to be sent as a reference to that.
+    """
     return (base := array.base) is None or (type(base) is type(array) and base.base is None)
 
 
 def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
-    """Return how pickle can send the usual numbers of numpy without their dtypes."""
+    """Return pickle's reducers for numpy's usual scalar types, such as `float64`, by type.
+
+    They leave out the dtype object that numpy would pickle with each number, which speeds up
+    maps over many such numbers. The dict is empty if numpy is not imported.
+    """
     numpy = sys.modules.get("numpy")
     names = ("float64", "int64", "int32", "complex128") if numpy else ()
     return {getattr(numpy, name, type(None)): reduce_scalar for name in names}
 
 
 def reduce_scalar(number: Array) -> tuple[object, ...]:
-    """Return, for pickle, how to create an equal number."""
+    """Return a reduce value that pickles a numpy scalar as its type and a Python number.
+
+    An example is ``float64(1.5)``. That is faster than numpy's own pickle, which includes a
+    dtype object.
+    """
     plain = (
         float if isinstance(number, float) else complex if isinstance(number, complex) else int
     )
@@ -92,7 +112,11 @@ def reduce_scalar(number: Array) -> tuple[object, ...]:
 
 
 def reduce_records(records: Array) -> tuple[object, ...]:
-    """Return how pickle can send a `numpy.recarray` without a copy."""
+    """Return a reduce value that pickles a `numpy.recarray` as a plain array and its dtype.
+
+    The plain array is sent without the copy that numpy's own pickle would make. The receiver
+    views it as a record array again.
+    """
     return (_make_records, (records.view(array_type()), records.dtype))
 
 
@@ -103,7 +127,11 @@ def _make_records(array: Array, dtype: Array) -> Array:
 
 
 def reduce_masked(masked: Array) -> tuple[object, ...]:
-    """Return how pickle can send a masked array without a copy."""
+    """Return a reduce value that pickles a masked array as its data and its mask.
+
+    Both then travel as ordinary arrays, whose memory is not copied, as it would be by numpy's
+    own pickle. That is still used if the data is of a subclass of `ndarray`.
+    """
     if type(masked.data) is not array_type():
         return masked.__reduce__()  # type: ignore[no-any-return]
     mask = masked._mask
@@ -148,7 +176,11 @@ def are_small_and_numeric(arrays: Sequence[Array], total_bytes_max: int) -> bool
 
 
 def reduce_small_array(array: Array, *, is_bare: bool = True) -> tuple[object, ...]:
-    """Return how to create an equal array from a copy of its bytes, which is cheaper."""
+    """Return a reduce value that pickles a small numpy array as a copy of its bytes.
+
+    For a small array, that is cheaper than sending its memory as a separate buffer. With
+    `is_bare`, the array arrives read-only, and otherwise writable.
+    """
     order = "F" if array.flags.fnc else "C"
     kind = _names_of_types().get(id(array.dtype), array.dtype)  # a dtype would double the time
     make = _make_array if is_bare else _make_writable_numpy_array
@@ -157,7 +189,11 @@ def reduce_small_array(array: Array, *, is_bare: bool = True) -> tuple[object, .
 
 @functools.cache
 def _names_of_types() -> dict[int, str]:
-    """Return the names of numeric dtypes by the id of numpy's own dtype objects."""
+    """Return the names of numeric dtypes by the id of numpy's own dtype objects.
+
+    A name is a string such as ``"<f8"``. Arrays are sent with it, because it is much faster to
+    pickle than the dtype object.
+    """
     import numpy
 
     codes = numpy.typecodes
@@ -167,12 +203,20 @@ def _names_of_types() -> dict[int, str]:
 
 @functools.cache
 def number_types() -> frozenset[type]:
-    """Return numpy's scalar types, such as `float64`. numpy must already be imported."""
+    """Return numpy's scalar types, such as `float64`. numpy must already be imported.
+
+    Their objects are immutable and contain nothing, so code that searches a value for arrays or
+    mutable parts can skip them, like Python's own numbers.
+    """
     return frozenset(sys.modules["numpy"].dtype(k).type for k in _names_of_types().values())
 
 
 def is_numeric(dtype: Array) -> bool:
-    """Return whether this is numpy's own object for a type of numbers, which never changes."""
+    """Return whether a dtype is one of numpy's built-in types of numbers or booleans.
+
+    It must be numpy's own object for that type, which never changes. Only tables with such a
+    dtype are pickled by the shortcut in `dataframes`.
+    """
     return id(dtype) in _names_of_types()
 
 
@@ -217,6 +261,9 @@ def is_left_alone(view: memoryview) -> bool:
     """Return whether the user's code cannot change this memory any more.
 
     This is true if it was never writable, or if only this view still refers to its array.
+
+    Otherwise an engine must copy the memory of a result, because the next task may change it
+    before it is sent.
     """
     exporter: Any = view.obj
     while isinstance(exporter, memoryview):
@@ -227,7 +274,11 @@ def is_left_alone(view: memoryview) -> bool:
 
 
 def _is_alone(memory: Array) -> bool:
-    """Return whether the view `memory` holds the only reference to its base array."""
+    """Return whether the view `memory` holds the only reference to its base array.
+
+    If so, the user's code has no array left through which it could change the data, so a result
+    can wait to be sent without a copy.
+    """
     is_view = type(memory.base) is array_type()
     is_of_owner = is_view and memory.base.base is None
     return is_of_owner and sys.getrefcount(memory.base) <= _ONE_REFERENCE
@@ -256,8 +307,11 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
 def has_bare_array(level: Sequence[object], *, is_writable: bool) -> bool:
     """Return whether there is a writable (or else read-only) array among these objects.
 
-    `is_writable` says which kind to look for. Lists, tuples and dicts are searched, too, one
-    level at a time, which is ten times as fast as visiting each container.
+    `is_writable` says which kind to look for, and `level` has the objects. This quick check
+    saves walking through an unpickled value that has no array to make read-only or writable.
+
+    Lists, tuples and dicts are searched, too, one level at a time, which is ten times as fast
+    as visiting each container.
     """
     array, seen = array_type(), set[int]()
     while True:

@@ -58,7 +58,11 @@ def check_python(version: str) -> None:
 
 
 def source_of(function: FunctionType) -> tuple[str, int, str]:
-    """Return the file name of a function, the number of its first line, and its lines."""
+    """Return the file name of a function, the number of its first line, and its source.
+
+    These are sent with the function, so that tracebacks on an engine can show its lines,
+    although the script or notebook cell does not exist there.
+    """
     code = function.__code__
     lines = linecache.getlines(code.co_filename, function.__globals__)
     first = code.co_firstlineno
@@ -72,7 +76,11 @@ def _last_line(code: CodeType) -> int:
 
 
 def show_source(filename: str, first: int, text: str) -> None:
-    """Make tracebacks show these lines, even if there is another file with this name here."""
+    """Make tracebacks show the source that came with an unpickled function.
+
+    `text` is put into `linecache` as the lines of `filename` from number `first` on. The engine
+    may lack that file, or have another one with this name.
+    """
     if not text:
         return
     lines = list(linecache.getlines(filename))

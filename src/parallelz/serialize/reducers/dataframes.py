@@ -38,12 +38,21 @@ def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
 
 
 def reduce_table(data: Pandas) -> object:
-    """Return, for pickle, how to create an equal DataFrame or Series."""
+    """Return a reduce value for pickle that rebuilds a DataFrame or Series.
+
+    A table that is one block of numbers is sent as that array and its axes, because pandas' own
+    pickle of a small table takes as long as a typical task. Any other table uses pandas' own.
+    """
     return _simplest(data) or data.__reduce_ex__(5)
 
 
 def is_plain_table(data: Pandas) -> bool:
-    """Return whether this is a DataFrame or Series that holds only numbers, times and texts."""
+    """Return whether this is a DataFrame or Series that holds only numbers, times and texts.
+
+    pandas copies such a table as completely as pickle would, and faster. So a worker can use
+    `copy_of_table` to give each task its own. Tables with `attrs`, or in shared or mapped
+    memory, do not count.
+    """
     pandas: Any = sys.modules.get("pandas")
     if type(data) not in (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None)):
         return False
@@ -65,7 +74,11 @@ def _is_plain_part(pandas: Pandas, part: Pandas) -> bool:
 
 
 def copy_of_table(data: Pandas) -> Pandas:
-    """Return a deep copy of a DataFrame or Series, including its index and columns."""
+    """Return a deep copy of a DataFrame or Series, including its index and columns.
+
+    `DataFrame.copy` alone shares the labels with the original. A worker gives each task such a
+    copy, so that no task sees the changes of another; that is faster than pickling.
+    """
     made = data.copy()
     made.index = data.index.copy(deep=True)
     if data.ndim == 2:
@@ -108,7 +121,11 @@ def _reduce_index(axis: Pandas) -> object:
 
 
 def _pickled_labels(axis: Pandas) -> bytes | None:
-    """Return the pickle of an axis that has a few strings; None for any other."""
+    """Return the cached pickle of a pandas Index of a few strings; None for any other.
+
+    The tables in a map usually have the same column names. So these are pickled and unpickled
+    only once, instead of once per table.
+    """
     pandas = sys.modules["pandas"]
     if type(axis) is not pandas.Index or type(axis.name) not in (str, type(None)):
         return None

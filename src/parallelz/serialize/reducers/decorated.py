@@ -29,12 +29,16 @@ Reduced = tuple[Any, ...]
 
 
 def reduce_cached(cached: Any, inside: Reduced | None) -> Reduced:  # noqa: ANN401 - `CACHED`
-    """Return how to create a cached function with an empty cache.
+    """Return a reduce value that rebuilds an `lru_cache` function with an empty cache.
+
+    pickle can only send such a function by name, which fails if engines cannot import it. So
+    the receiver decorates the function inside again, with the same parameters.
 
     Parameters
     ----------
     inside
-        How to create the function inside. None: pickle it as usual.
+        The reduce value of the function inside, whose state is then set last, so that it can
+        call itself through the cache. None: pickle it as usual.
     """
     parameters = cached.cache_parameters()
     if inside is None:
@@ -51,7 +55,11 @@ def reduce_cached(cached: Any, inside: Reduced | None) -> Reduced:  # noqa: ANN4
 
 
 def sent_attributes_of(function: Callable[..., object]) -> dict[str, object]:
-    """Return the attributes with which a decorated function is sent."""
+    """Return the attributes to send with an `lru_cache` or `singledispatch` function.
+
+    Those that the decorator creates itself, such as ``__wrapped__`` and ``registry``, are left
+    out, because the receiver applies the decorator again.
+    """
     return {name: each for name, each in vars(function).items() if name not in _MADE_ANEW}
 
 
@@ -74,7 +82,11 @@ def _set_cached(cached: Any, values: tuple[Any, ...]) -> None:  # noqa: ANN401 -
 
 
 def reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
-    """Return how to create a ufunc of numba, which would be compiled at each arrival."""
+    """Return a reduce value for a numba ufunc that lets the receiver reuse its compilation.
+
+    With numba's own pickle, an engine would compile the ufunc each time that it arrives. Here
+    the engine caches the result by the bytes of that pickle.
+    """
     return (_compiled, (cloudpickle.dumps(ufunc.__reduce__()),))
 
 
@@ -85,19 +97,31 @@ def _compiled(pickled: bytes) -> object:
 
 
 def is_dispatcher(function: FunctionType) -> bool:
-    """Return whether a function was created by `functools.singledispatch`."""
+    """Return whether a function was created by `functools.singledispatch`.
+
+    Such a function cannot be pickled like others, and its code says nothing about what it does.
+    So it is sent, and identified for the cache, by its registered implementations.
+    """
     return function.__code__ is _DISPATCHER_CODE
 
 
 def reduce_dispatcher(dispatcher: Any) -> Reduced:  # noqa: ANN401 - see `is_dispatcher`
-    """Return how to create a function of `functools.singledispatch`."""
+    """Return a reduce value that rebuilds a `functools.singledispatch` function.
+
+    Such a function has parts that cannot be pickled. So only its name, attributes and
+    registered implementations are sent, and the receiver registers them with a fresh one.
+    """
     state = (dict(dispatcher.registry), sent_attributes_of(dispatcher))
     return (_make_dispatcher, (dispatcher.__name__,), state, None, None, _set_dispatcher)
 
 
 def _make_dispatcher(name: str) -> object:
     def default(_: object) -> None:
-        """Hold the place of the function for `object`, which is registered later."""
+        """Do nothing; this only lets an empty `singledispatch` function be created.
+
+        The real implementations may call that function, so they are unpickled after it.
+        Registering the one for `object` then replaces this stub.
+        """
 
     default.__name__ = name
     return functools.singledispatch(default)
@@ -112,7 +136,11 @@ def _set_dispatcher(dispatcher: Any, values: tuple[Any, ...]) -> None:  # noqa: 
 
 
 def reduce_dispatching_method(method: Any) -> Reduced:  # noqa: ANN401 - `singledispatchmethod`
-    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13)."""
+    """Return a reduce value for a `singledispatchmethod`, without its cache (Python 3.13).
+
+    That cache cannot be pickled, so a class with such a method could not be sent. The receiver
+    builds the method again from its function and its registered implementations.
+    """
     return (_dispatching_method, (method.func, method.dispatcher))
 
 
@@ -123,7 +151,11 @@ def _dispatching_method(function: Callable[..., Any], dispatcher: Any) -> object
 
 
 def reduce_cached_property(cached: functools.cached_property[Any]) -> Reduced:
-    """Return how to create a cached property, without the lock that it has before 3.12."""
+    """Return a reduce value that rebuilds a `functools.cached_property` from its function.
+
+    Before Python 3.12, it holds a lock, which cannot be pickled. That is left out, so that a
+    class with such a property can be sent to engines.
+    """
     state = {
         name: value for name, value in vars(cached).items() if name not in ("func", "lock")
     }

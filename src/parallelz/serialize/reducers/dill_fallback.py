@@ -39,18 +39,30 @@ def use_dill() -> None:
 
 
 def use_cloudpickle() -> None:
-    """Use only pickle and cloudpickle, which is the default."""
+    """Serialize objects in this process only with pickle and cloudpickle, as by default.
+
+    Call this to undo `use_dill`. An object that only dill can pickle then raises an error again
+    when you send it.
+    """
     global _dumps, _loads
     _dumps = _loads = None
 
 
 def use_pickle() -> None:
-    """Do the same as `use_cloudpickle`, which functions without a module need anyway."""
+    """Stop using dill in this process; this is an alias of `use_cloudpickle`.
+
+    It exists for programs that were written for ipyparallel. cloudpickle stays in use, because
+    functions that cannot be imported from a module need it.
+    """
     use_cloudpickle()
 
 
 def dump_with_dill(obj: object) -> bytes | None:
-    """Return the object pickled by dill, or None if dill was not chosen."""
+    """Pickle an object with dill, or return None if the user has not called `use_dill`.
+
+    This is the last resort after pickle and cloudpickle have failed. The result is an ordinary
+    pickle, which checks the version of Python and calls dill when it is loaded.
+    """
     if _dumps is None or _loads is None:
         return None
     return pickle.dumps(made_by(_load_otherwise, PYTHON, _loads, _dumps(obj)), 5)

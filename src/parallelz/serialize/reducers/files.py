@@ -42,7 +42,12 @@ def copied() -> Iterator[None]:
 
 
 def reduce_mapped(array: Array) -> tuple[object, ...]:
-    """Return how to map the file of a `numpy.memmap` again, or how to copy the array."""
+    """Return a reduce value for a `numpy.memmap`, by its file name if it is writable.
+
+    The receiver then maps the same file, because a task's writes to a copy would be lost
+    silently. Any other memmap is pickled like a plain array, as is every one within a `copied`
+    block.
+    """
     is_shared = array.mode in ("r+", "w+") and array.flags.writeable and array.size
     inode = _inode_of(array.filename) if is_shared and not _are_copied.get() else None
     if inode is None:
@@ -53,7 +58,11 @@ def reduce_mapped(array: Array) -> tuple[object, ...]:
 
 
 def _inode_of(filename: str | os.PathLike[str] | None) -> int | None:
-    """Return a file's inode number, or None if it has no name or has been deleted."""
+    """Return a file's inode number, or None if it has no name or has been deleted.
+
+    A writable memmap is sent with this number, so that the receiver can check that the name
+    means the same file there. Without one, the array is copied.
+    """
     try:
         return None if filename is None else os.stat(filename).st_ino
     except FileNotFoundError:
@@ -85,14 +94,19 @@ def _map_again(filename: str, inode: int, start: int, length: int, *layout: Arra
 def close_files_in(after_task: list[Callable[[], object]]) -> None:
     """Make this engine close the files of xarray datasets after each task.
 
-    `after_task` is the engine's list of callbacks. One is added when such a dataset arrives.
+    An open netCDF file is locked, so the program could not write it again. `after_task` is the
+    engine's list of callbacks. One is added when such a dataset arrives.
     """
     global _after_task
     _after_task = after_task
 
 
 def reduce_open_file(manager: Any) -> tuple[object, ...]:  # noqa: ANN401 - of xarray
-    """Return how to create the manager of a file, which engines close after each task."""
+    """Return a reduce value for xarray's file manager, which an engine closes after tasks.
+
+    An engine keeps a dataset for later tasks, and an open netCDF file is locked, so the program
+    could not write it again. The manager reopens the file when a task reads from it.
+    """
     return (_make, (type(manager), manager.__getstate__()))
 
 

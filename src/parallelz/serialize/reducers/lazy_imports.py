@@ -16,9 +16,11 @@ LAZY_IMPORTS = (types.LazyImportType,) if hasattr(types, "LazyImportType") else 
 
 
 def resolve_imports(namespace: dict[str, Any], names: Iterable[str], words: Set[str]) -> None:
-    """Import what these variables stand for, as their first use would.
+    """Perform the lazy imports that these variables stand for, as their first use would.
 
-    A placeholder stays if its import fails, because the code may never get to use it.
+    Python 3.15's ``lazy import`` binds a placeholder, which cannot be sent with a function. It
+    is replaced in `namespace` by the real object. A placeholder stays if its import fails,
+    because the code may never get to use it.
 
     Parameters
     ----------
@@ -44,5 +46,9 @@ def _import_submodules(prefix: str, words: Set[str]) -> None:
 
 
 def reduce_lazy_import(placeholder: Any) -> tuple[object, ...]:  # noqa: ANN401 - see `LAZY_IMPORTS`
-    """Return how to pickle the imported object instead, or raise the error of the import."""
+    """Return a reduce value that sends the imported object in place of a lazy import.
+
+    Python 3.15's ``lazy import`` binds a placeholder, which cannot be pickled. So this performs
+    the import, and raises its error if it fails.
+    """
     return (operator.getitem, ((placeholder.resolve(),), 0))

@@ -25,6 +25,9 @@ def by_file(bytes_min: float) -> Iterator[None]:
     """Within the block, pickle large read-only memmaps as references to their files.
 
     That applies from `bytes_min` on. The receivers must run on this computer.
+
+    They map the file themselves, so an array that may be larger than the memory is not copied
+    into the pickle.
     """
     token = _bytes_min.set(bytes_min)
     try:
@@ -48,18 +51,24 @@ def mapped_again(array: Any) -> Any:  # noqa: ANN401 - of numpy
     """Map the file behind a read-only memmap again, and return a copy-on-write array.
 
     It takes memory only where it is written. Return None if the array has no such file.
+
+    This gives a task its own writable version of a large array, without reading all of it or
+    changing the file.
     """
     place = _place_of(array)
     return place and _map_numpy_array(*place)
 
 
 def span_of(array: Any, whole: Any) -> tuple[int, int, int]:  # noqa: ANN401 - of numpy
-    """Return where the bytes of a view of a memmap lie in the file.
+    """Return where the bytes of `array`, a view of the memmap `whole`, lie in the file.
+
+    Another process can then map just that range, instead of getting a copy of the data.
 
     Returns
     -------
     tuple
-        Their start, their length, and how many of them lie in front of the first item.
+        Their start, their length, and how many of them lie in front of the first item. The
+        last is 0 unless a stride is negative.
     """
     steps = [(n - 1) * step for n, step in zip(array.shape, array.strides, strict=True)]
     before = -sum(min(0, step) for step in steps)

@@ -71,7 +71,12 @@ def _c_integer(name: str, value: int, attributes: dict[str, object]) -> object:
 
 
 def structure_types() -> list[type]:
-    """Return the structures and unions of `ctypes` that can be pickled by name."""
+    """Return the structures and unions of `ctypes` that can be pickled by name.
+
+    These are all subclasses that exist now, except those defined inside functions. pickle's
+    dispatch table needs each exact type, so that `reduce_structure` can check the layout on the
+    receiver.
+    """
     ctypes: Any = sys.modules.get("ctypes")
     if not hasattr(ctypes, "Structure"):
         return []
@@ -83,7 +88,12 @@ def structure_types() -> list[type]:
 
 
 def reduce_structure(structure: object) -> object:
-    """Return a reduce value for a `ctypes` structure, which checks the receiver's layout."""
+    """Return a reduce value for a `ctypes` structure, which checks the receiver's layout.
+
+    A structure is pickled as raw bytes, but fields such as `c_long` differ in size between
+    systems. So the receiver raises SerializationError if its sizes or offsets differ, instead
+    of reading wrong values. For one in shared memory, it attaches to the original.
+    """
     if is_handle(structure):
         return reduce_handle(structure)
     reduced: Any = structure.__reduce_ex__(5)
@@ -106,7 +116,11 @@ def _structure(
 
 @functools.lru_cache(maxsize=256)
 def _layout_of(kind: Any) -> tuple[object, ...]:  # noqa: ANN401 - a type of ctypes
-    """Return the size of a type, with the offsets and layouts of its parts."""
+    """Return the size of a `ctypes` type, with the offsets and layouts of its parts.
+
+    The sender and the receiver of a structure compare these tuples. If they differ, as for
+    `c_long` between Windows and Linux, the structure's bytes would be misread.
+    """
     import ctypes  # slow, and rarely needed
 
     if issubclass(kind, ctypes.Array):
@@ -122,7 +136,12 @@ def _layout_of(kind: Any) -> tuple[object, ...]:  # noqa: ANN401 - a type of cty
 
 
 class NamedErrno(int):
-    """The number of an error, which is unpickled as the receiver's number of the same name."""
+    """The number of an error, which is unpickled as the receiver's number of the same name.
+
+    It is pickled with a name such as "EAGAIN", because the numbers differ between operating
+    systems. So ``error.errno == errno.EAGAIN`` also works for an error from an engine on
+    another system.
+    """
 
     __slots__ = ()
 
@@ -131,7 +150,11 @@ class NamedErrno(int):
 
 
 def is_errno(number: object) -> TypeGuard[int]:
-    """Return whether this system has an error with this number."""
+    """Return whether a value is an int that this system knows as an `errno` code.
+
+    Only such a code has a name, like "ENOENT", by which it can be sent to a system with other
+    numbers.
+    """
     return type(number) is int and number in errno.errorcode
 
 
@@ -164,12 +187,20 @@ def _with_named_errno(args: tuple[object, ...]) -> tuple[object, ...]:
 
 
 def error_number(name: str, senders: int) -> int:
-    """Return this system's errno for a name like "ENOENT"; if it has none, `senders`."""
+    """Return this system's errno for a name like "ENOENT".
+
+    An OSError calls this when it is unpickled, because the numbers differ between operating
+    systems. If this system lacks the name, return `senders`, the number that the sender had.
+    """
     return getattr(errno, name, senders)
 
 
 def reduce_signal(number: signal.Signals) -> tuple[object, ...]:
-    """Return how to find the signal of the same name on any system."""
+    """Return a reduce value that pickles a signal by its name instead of its number.
+
+    The numbers differ between operating systems, so ``SIGUSR1`` from Linux would otherwise
+    arrive as another signal on macOS.
+    """
     return getattr, (signal.Signals, number.name)
 
 

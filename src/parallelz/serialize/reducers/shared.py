@@ -65,7 +65,8 @@ warners: list[Callable[[str], object]] = []
 def _kinds(_module_count: int) -> tuple[type, ...]:
     """Return the imported classes of files, locks, sockets and other system resources.
 
-    `_module_count` only makes the cache miss after an import.
+    Objects of these classes cannot be copied to another process, so pickling must recognize
+    them. The result is cached, and `_module_count` only makes the cache miss after an import.
     """
     found = (getattr(sys.modules.get(k), name, None) for k in _HANDLES for name in _HANDLES[k])
     return tuple(kind for kind in found if isinstance(kind, type))
@@ -75,6 +76,9 @@ def home_of_handles(kind: type) -> str:
     """Return the module that defines a class of system resources, such as files or locks.
 
     For a subclass, that is the module of its base. Return "" for any other class.
+
+    Objects of such classes cannot simply be copied. The module, such as
+    "multiprocessing.connection", decides whether and how a receiver can attach to the original.
     """
     kinds = _kinds(len(sys.modules))
     if not issubclass(kind, kinds):
@@ -124,12 +128,15 @@ def reduce_handle(obj: Any) -> object:  # noqa: ANN401 - any handle
 
 
 def reduce_shared_array(array: Any, copy: Callable[[], object]) -> tuple[object, ...] | None:  # noqa: ANN401 - of numpy
-    """Return how to attach to the memory of an array, or None if it is not shared.
+    """Return a reduce value that attaches the receiver to an array in shared memory.
+
+    The program then sees what tasks write to it. Return None if the array is not shared, or if
+    this process is an engine, whose results are copied because it may exit.
 
     Parameters
     ----------
     copy
-        Returns how to copy it.
+        Returns the reduce value of a copy, for receivers that cannot reach the memory.
     """
     # Results are copied, because their engine may end.
     if is_on_engine() or (owner := shared_owner(array)) is None:
@@ -148,7 +155,11 @@ def reduce_shared_array(array: Any, copy: Callable[[], object]) -> tuple[object,
 
 
 def shared_owner(array: Any) -> Any:  # noqa: ANN401 - of numpy
-    """Return the owner of an array's memory if processes write to it together, or None."""
+    """Return the object that owns an array's memory if that is shared and writable, or None.
+
+    The owner is an mmap or a shared `ctypes` object, such as a `RawArray`. Tasks must attach to
+    that memory, because their writes to a copy would be lost silently.
+    """
     owner = array.base
     while type(owner) in (type(array), memoryview):
         owner = owner.obj if type(owner) is memoryview else owner.base
@@ -158,7 +169,12 @@ def shared_owner(array: Any) -> Any:  # noqa: ANN401 - of numpy
 
 
 class Detached(bytes):
-    """The memory of an array that must stay read-only, because it is a copy of a shared one."""
+    """Marks the bytes of an array that was shared, but has arrived as a copy.
+
+    That happens if the receiver cannot reach the shared memory, as on another host. Such an
+    array is never made writable, so that a task's write raises an error instead of being lost
+    silently.
+    """
 
 
 def attach_array(
@@ -185,7 +201,11 @@ _blocks: weakref.WeakKeyDictionary[mmap.mmap, Block | None] = weakref.WeakKeyDic
 
 
 def _shared_block(memory: mmap.mmap) -> Block | None:
-    """Return how other processes can attach to an mmap, or None if they cannot."""
+    """Return how other processes can attach to an mmap, or None if they cannot.
+
+    An array in such memory is sent as a reference to this `Block`, so that the program sees
+    what tasks write to it. The answer is cached for each mmap.
+    """
     if memory not in _blocks:
         _blocks[memory] = block_of(memory)
     return _blocks[memory]
@@ -255,7 +275,11 @@ class _Server:
         return listen(new_address())
 
     def stop(self) -> None:
-        """End the thread, and close its socket."""
+        """End the thread that hands out file descriptors, and close its socket.
+
+        Other processes then cannot unpickle this one's pipes and queues until `start` is called
+        again. The objects that were kept alive for them are released.
+        """
         from multiprocessing.connection import Client
 
         with self._lock:
@@ -299,6 +323,10 @@ def pause_serving() -> None:
     """Stop the thread from which other processes fetch this one's file descriptors.
 
     An engine keeps it running, because its results may refer to descriptors.
+
+    Other processes need it to unpickle a pipe, queue or shared array from here. A program stops
+    it when its last client closes, so that no thread is left behind, unless `keep_serving` has
+    asked for it.
     """
     if not is_on_engine() and (server := _servers.get(os.getpid())) and not server.is_kept:
         server.stop()
@@ -315,7 +343,11 @@ def keep_serving() -> None:
 
 
 def resume_serving() -> None:
-    """Restart the thread that hands out this process's file descriptors, if it had one."""
+    """Restart the thread that hands out this process's file descriptors, if it had one.
+
+    `pause_serving` has stopped it when the last client closed. The next client may reuse cached
+    pickles of pipes or queues, which engines can only load by connecting to that thread.
+    """
     if server := _servers.get(os.getpid()):
         server.start()
 

@@ -93,7 +93,11 @@ _GENERATORS = (
 
 
 class StandIn:
-    """A placeholder that is pickled by calling `reduce`, which returns a reduce value."""
+    """A placeholder in data to be pickled, which arrives as an object of the sender's choice.
+
+    When pickle reaches it, it calls `reduce`, which returns a function and its arguments. The
+    receiver calls that function, and gets the result in place of this object.
+    """
 
     __slots__ = ("_reduce",)
 
@@ -108,7 +112,11 @@ class StandIn:
 
 
 def made_by(function: Callable[..., object], *args: object) -> StandIn:
-    """Return a placeholder that is unpickled as ``function(*args)``."""
+    """Return a placeholder that is unpickled as ``function(*args)``.
+
+    Put it into data that is being pickled to have the receiver compute that value. The sender
+    never calls `function`.
+    """
     return StandIn(lambda: (function, args))
 
 
@@ -179,12 +187,20 @@ def _make_tables(
 
 
 def imported_class(module: str, name: str) -> type | None:
-    """Return a class of a library, or None if the program has not imported it."""
+    """Return the class `name` of a module, or None if the program has not imported that.
+
+    This recognizes objects of optional libraries, such as ``torch.Tensor``, without the cost of
+    importing them. If a library is not imported, no such object exists.
+    """
     return getattr(sys.modules.get(module), name, None)
 
 
 def reduce_registered(obj: object) -> tuple[object, ...]:
-    """Return how to rebuild an object of a registered type."""
+    """Return a reduce value for an object whose type has a custom serializer.
+
+    The user has given a pair of functions to `register_serializer`. The first converts the
+    object here, and the second is sent along and converts it back when it is unpickled.
+    """
     serialize, deserialize = serializers[type(obj)]
     return (deserialize, (serialize(obj),))
 
@@ -195,7 +211,9 @@ def reduce_registered(obj: object) -> tuple[object, ...]:
 def by_name(obj: object) -> tuple[object, ...] | None:
     """Return a reduce value that imports a bound method or a global random generator.
 
-    An example is ``random.gauss``. Return None if no module exports the object.
+    An example is ``random.gauss``, a method of a hidden generator. pickle would copy that
+    generator, and all engines would draw equal numbers. Return None if no module exports the
+    object.
     """
     if isinstance(obj, MethodType | BuiltinFunctionType):
         owner = obj.__self__
@@ -223,6 +241,10 @@ def by_class(method: MethodType | BuiltinFunctionType) -> tuple[object, ...] | N
     """Return a reduce value that gets a bound method by ``getattr(obj, name)``.
 
     Return None if that might give another method.
+
+    That is so if the object's attributes or its class have something else under that name.
+    Otherwise only the object and the name are pickled, and the receiver finds the method's code
+    in the object's class.
     """
     owner, name = method.__self__, method.__name__
     function = getattr(method, "__func__", None)
@@ -244,13 +266,21 @@ def _imported_method(
 
 
 def import_attribute(module: str, name: str) -> object:
-    """Import a module and return one of its attributes."""
+    """Import a module and return one of its attributes.
+
+    Pickles call this on the receiving side for objects that are sent by name, such as
+    ``random.gauss``, so that the receiver uses its own instead of a copy.
+    """
     __import__(module)
     return getattr(sys.modules[module], name)
 
 
 def _hidden_generators() -> list[object]:
-    """Return the generators behind the functions of `random`, numpy and torch, or None."""
+    """Return the global random generators of `random`, numpy and torch, in a list.
+
+    Functions such as ``random.gauss`` draw from them. They are pickled by name, because with
+    copies all engines would draw equal numbers. An item is None if its library is not imported.
+    """
     modules = sys.modules
     return [getattr(modules.get(module), name, None) for module, name in _HIDDEN_GENERATORS]
 
@@ -280,11 +310,20 @@ def _reduce_generator(generator: object) -> object:
 
 
 def is_copied_generator(value: object) -> bool:
-    """Return whether this is a random generator whose copy would draw the same numbers."""
+    """Return whether this is a random generator whose copy would draw the same numbers.
+
+    All workers that got such a copy would silently repeat each other's numbers, so callers warn
+    about it or do not send it. `SystemRandom` has no state, and the libraries' global
+    generators are sent by name, so these do not count.
+    """
     is_generator = issubclass(type(value), tuple(_types_of_generators()))
     return is_generator and not issubclass(type(value), SystemRandom) and by_name(value) is None
 
 
 def _types_of_generators() -> list[type]:
-    """Return the classes of random generators whose libraries are imported."""
+    """Return the classes of random generators whose libraries are imported.
+
+    An example is `numpy.random.Generator`. Pickling treats their objects specially, because
+    copies of one generator would draw the same numbers on all workers.
+    """
     return [kind for where in _GENERATORS if (kind := imported_class(*where))]

@@ -32,7 +32,12 @@ def never_sent(kind: Kind) -> Kind:
 
 
 class LeftBehind:
-    """Replaces a client, a view or one of their methods in an object that was sent."""
+    """A placeholder for a client, a view or one of their methods in an object that was sent.
+
+    These cannot be pickled. With the placeholder, an object that holds one can still be sent,
+    as in ``self.view.map(self.simulate, seeds)``. Any use of it raises an AttributeError that
+    explains this.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -47,20 +52,36 @@ class LeftBehind:
         raise AttributeError(f"this {self._name} was not sent with its object: {NOT_SENT}")
 
     def __call__(self, *_args: object, **_kwargs: object) -> NoReturn:
-        """Raise AttributeError, as any use does."""
+        """Raise AttributeError, because the called method of a client or view was not sent.
+
+        This placeholder has taken its place in a pickled object. The message tells the user to
+        create a `Client` in this process instead.
+        """
         self.__getattr__("__call__")
 
     def __getitem__(self, key: object) -> NoReturn:
-        """Raise AttributeError, as any use does."""
+        """Raise AttributeError, because the client or view that is indexed was not sent.
+
+        This placeholder has taken its place in a pickled object. The message tells the user to
+        create a `Client` in this process instead.
+        """
         self.__getattr__("__getitem__")
 
     def __iter__(self) -> NoReturn:
-        """Raise AttributeError, as any use does."""
+        """Raise AttributeError, because the client or view to iterate over was not sent.
+
+        This placeholder has taken its place in a pickled object. The message tells the user to
+        create a `Client` in this process instead.
+        """
         self.__getattr__("__iter__")
 
 
 def reduce_unsendable(obj: object) -> tuple[object, ...]:
-    """Return the reduce tuple of the placeholder for a client or view."""
+    """Return a reduce value that pickles a client or view as a `LeftBehind` placeholder.
+
+    Its connection cannot be sent, but an object that merely holds it can then still go to an
+    engine. The placeholder raises an error if a task uses it.
+    """
     return (LeftBehind, (type(obj).__name__,))
 
 
@@ -74,7 +95,11 @@ def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa:
 
 
 def sharing_advice(error: BaseException) -> str:
-    """Return what to add to a pickling error if it is about memory or a lock of one process."""
+    """Return advice to append to a pickling error about an mmap or a fork-only lock.
+
+    The text tells the user what works between processes instead, such as
+    `multiprocessing.shared_memory` or a `Manager`. Return "" for any other error.
+    """
     text = text_of(error)
     if ONLY_FOR_FORKS in text:
         return "; create it with a multiprocessing.Manager() or get_context('spawn')"

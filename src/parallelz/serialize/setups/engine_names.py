@@ -77,7 +77,11 @@ def is_exact(fingerprint: object) -> bool:
 
 
 def program_globals() -> Mapping[str, object]:
-    """Return the variables of the script or notebook."""
+    """Return the global variables of the user's script or notebook, those of ``__main__``.
+
+    The client compares them with what it has set on engines under the same names, to warn when
+    the program has changed a variable that engines do not get again.
+    """
     return vars(sys.modules["__main__"])
 
 
@@ -113,11 +117,20 @@ class EngineNames:
         self.words_of_cells: set[str] = set()
 
     def is_set(self, name: str) -> bool:
-        """Return whether this client has set a name on any engine."""
+        """Return whether this client has set a variable of this name on any engine.
+
+        A `push` or ``%%px`` does that. Only the engines then know the value, so the result of a
+        function that reads it cannot be cached.
+        """
         return name in self._settings
 
     def setting_of(self, name: str) -> Setting | None:
-        """Return how a name was last set. The variable of a module has a dotted name."""
+        """Return how this client has last set a variable on engines, or None if it has not.
+
+        The record says which engines got it, and which value the program had then. That allows
+        warnings if some engines lack the variable, or if the program has reassigned its own
+        since. The variable of a module has a dotted name.
+        """
         return self._settings.get(name)
 
     def settings(self) -> list[tuple[str, bool, object]]:
@@ -129,7 +142,11 @@ class EngineNames:
         return [(name, k.is_persistent, k.pushed) for name, k in self._settings.copy().items()]
 
     def note_cell(self, text: str) -> None:
-        """Record the variables that a cell of source code may set when engines run it."""
+        """Record the variables that a cell of source code may set when engines run it.
+
+        `text` is the source, as from ``%%px`` or `execute`. An engine's own variable wins over
+        the program's, so the client needs this record to warn about conflicts between them.
+        """
         self.note_assigned(assigned_by_cell(text))
         self._note_text(text)
 
@@ -150,7 +167,11 @@ class EngineNames:
                 self.written |= attributes_set_by(each.__code__)
 
     def note_push(self, values: Mapping[str, object], *, is_persistent: bool = False) -> None:
-        """Record the variables that a `push` sets; `is_persistent`: on later engines, too."""
+        """Record the variables that a `push` sets on engines, with fingerprints of the values.
+
+        The client can then warn if the program reassigns such a variable, or if engines that
+        joined later lack it. `is_persistent` says that later engines get the values, too.
+        """
         for key, value in values.items():
             name = key.partition(".")[0].partition("[")[0]
             pushed = fingerprint_of(value) if name == key else None
@@ -159,7 +180,12 @@ class EngineNames:
                 self._note_text(f"{key} =")
 
     def note_assigned(self, assigned: Assigned, *, is_persistent: bool = False) -> None:
-        """Record that engines run code which sets these names."""
+        """Record that engines run code which assigns these variables or changes them in place.
+
+        The client needs this to warn later if engines lack such a variable, or if it hides the
+        program's value. `is_persistent` says that the code is an initializer, which later
+        engines run, too.
+        """
         program = program_globals()
         # Not np.append(...), which changes nothing.
         changed = [n for n in assigned.changed if type(program.get(n)) is not ModuleType]
@@ -213,5 +239,10 @@ class EngineNames:
             )
 
     def forget(self) -> None:
-        """Forget all names, because all engines were cleared or the client is closed."""
+        """Forget which variables this client has set on engines, as by `push`.
+
+        This is called when all engines were cleared or the client is closed. Otherwise the
+        client would still warn about variables that are gone, and refuse to cache functions
+        that read these names.
+        """
         self._settings.clear()
