@@ -112,8 +112,8 @@ def view_html(
 ) -> str:
     """Return the HTML that a notebook shows for a view: its options and its engines.
 
-    `kind` is the name of the view's class, and `targets` selects the engines. The table also
-    has those that have left, with the reason.
+    `kind` is the name of the view's class, and `targets` selects the engines. If it gives their
+    ids, the table also has those that have left, with the reason.
     """
     ledger, engine_ids = connection.ledger, listed(connection, targets)
     text = f"of {counted(len(engine_ids), 'engine')}"

@@ -143,8 +143,7 @@ def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
 def _has_ended_there(steps: list[StoryLine]) -> bool:
     """Return whether the last step of a task's timeline is its end on an engine.
 
-    Only such a task may have run, so only for it is the duration looked up, to add the step for
-    its start.
+    Only for such a task is the duration looked up, to add the step for its start.
     """
     return len(steps) > 1 and (steps[-1].start, steps[-1].finish) == ("placed", "ended")
 

@@ -295,8 +295,8 @@ class CallWhenDone:
 def settle(future: Future[Any], get: Callable[[], object]) -> None:
     """Complete a future with the value that `get` returns, or the error that it raises.
 
-    This passes the outcome of a finished `AsyncResult` on to a `concurrent.futures.Future`, for
-    code that waits for standard futures.
+    This passes an outcome, such as that of a finished `AsyncResult`, on to a
+    `concurrent.futures.Future`, for code that waits for standard futures.
     """
     try:
         future.set_result(get())

@@ -138,8 +138,8 @@ def _tasks_for(
 def _calls_of(saved: SavedMap, tasks: Mapping[int, PreparedTask]) -> list[Call]:
     """Unpickle the arguments of a saved map's items, to run them with another function.
 
-    Their objects get this program's classes, which the new function expects, instead of the
-    saved ones. Raise SerializationError, with the item's number, if that fails.
+    Their objects get this program's classes, which the new function expects, where those match
+    the saved ones. Raise SerializationError, with the item's number, if the unpickling fails.
     """
     loader, calls = CallLoader(), []
     with own_classes():

@@ -91,7 +91,7 @@ class Results:
         self._page = weakref.ref(_Page(self))  # only its results keep it
 
     def refresh(self) -> None:
-        """Add the results and errors that a map has saved since the last call to the index.
+        """Update the index with the results and errors saved since the last call.
 
         Lookups see only what is in the index, so call this first if the map may still be
         running. Large values are not downloaded.
@@ -132,8 +132,8 @@ class Results:
     def whole_among(self, items: Iterable[int]) -> set[int]:
         """Return those of a saved map's item indices that have an undamaged result on disk.
 
-        The other items must run again to complete the map. The host with the files checks the
-        data, so nothing large is downloaded.
+        The other items must run again to complete the map, unless they are still pending. The
+        host with the files checks the data, so nothing large is downloaded.
         """
         ends = [(item, ended) for item in items for ended, _ in self._ends(result_key(item))]
         are_whole = self._are_whole([ended for _, ended in ends])

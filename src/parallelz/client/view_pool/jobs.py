@@ -211,10 +211,10 @@ class _Tasks:
         return self.readers.setdefault(index, OutputReader((self.submission, index)))
 
     def show(self, _: Submission, index: int) -> None:
-        """Write what the pool task `index` has printed since the last call to our own streams.
+        """Write the new output of the pool task `index` to this process's own streams.
 
-        So the user sees a worker's stdout and stderr, as with `multiprocessing`, and each text
-        only once.
+        This way, the user sees a worker's stdout and stderr, as with `multiprocessing`, and
+        each text only once.
         """
         with _printing:
             new = self._reader(index).read()

@@ -188,8 +188,8 @@ def flags_of(kind: type) -> tuple[str, ...]:
 def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
     """Return the options that the user has set on a view, by name.
 
-    A view's repr shows them, and its actors and streams are created with them. A cache is given
-    as the path of its directory.
+    A notebook shows them with the view, and its actors and streams check them when they are
+    created. A cache is given as the path of its directory.
     """
     kind: type = type(view)
     flags = {name: vars(view)[name] for name in flags_of(kind) if name in vars(view)}
@@ -262,7 +262,8 @@ class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
     """Changes options of a view inside a ``with`` block, and restores them afterwards.
 
     `View.temp_flags` returns it, as in ``with lv.temp_flags(retries=2):``, so that the options
-    apply only to the tasks of that block. It also works as a decorator.
+    apply only to tasks submitted during that block, by any thread. It also works as a
+    decorator.
     """
 
     def __init__(self, view: object, flags: Mapping[str, object]) -> None:
