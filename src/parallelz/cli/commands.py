@@ -141,7 +141,7 @@ def _poll_host_while(is_running: Callable[[], object]) -> None:
 
     This keeps ``ipclusterz start --host`` or ``engines --host`` in the foreground while its
     processes run there. If the host cannot be reached, print the error and keep trying, so that
-    a network outage does not stop them. Only a refused login is raised.
+    a network outage does not stop them. But a refused login is raised.
     """
     from parallelz.transport.login.process import LoginRefused
 
@@ -202,11 +202,11 @@ def engines(args: argparse.Namespace) -> int:
 
 
 def stop(args: argparse.Namespace) -> int:
-    """Run ``ipclusterz stop``: stop one cluster, or with ``--all`` all those of a profile.
+    """Run ``ipclusterz stop``: stop one cluster, or with ``--all`` those of a profile.
 
-    This works whichever program has started them. An error in one cluster does not keep the
-    others from being stopped. Return the exit status, which is 11 if no such cluster was
-    running.
+    This works whichever program has started them, but ``--all`` leaves out some clusters on
+    other hosts. An error in one cluster does not keep the others from being stopped. Return the
+    exit status, which is 11 if no such cluster was running.
     """
     streams.outlive_readers()
     directory = common.chosen_profile_dir(args)
@@ -262,8 +262,8 @@ def status(args: argparse.Namespace) -> int:
     """Run ``ipclusterz status``: print whether each process of a cluster is running.
 
     Also ask the controller which engines answer, and whether tasks are being recorded. The
-    returned exit status is 0 only if nothing is known to be wrong, so scripts can use it as a
-    health check.
+    returned exit status is a failure if a listed process is not running or the recording is
+    stuck, so scripts can use it as a health check.
     """
     path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
     try:
@@ -414,7 +414,7 @@ def _print_errors(errors: Iterable[Exception]) -> int:
     """Print errors to stderr; return the exit status, which is 1 if there are any, else 0.
 
     A command that handles several clusters collects its errors and reports them here at the
-    end. So one broken cluster does not keep it from handling the others.
+    end. This way, one broken cluster does not keep it from handling the others.
     """
     status = common.DONE
     for error in errors:

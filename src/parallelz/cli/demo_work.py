@@ -45,8 +45,8 @@ class FileCounts(NamedTuple):
     names
         Number of different names. 0 if the file cannot be parsed.
     imports
-        Full names of everything that the module imports. The last part of a name may be an
-        object inside a module.
+        Full names of what the module imports outside functions. The last part of a name may be
+        an object inside a module.
     is_parsed
         False for some test files of the library, which are invalid on purpose.
     """

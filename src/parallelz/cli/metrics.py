@@ -87,8 +87,8 @@ class _Server(ThreadingHTTPServer):
 def metrics(args: argparse.Namespace) -> int:
     """Run ``ipclusterz metrics``: serve a cluster's metrics over HTTP for Prometheus.
 
-    The server listens on ``--ip`` and ``--port`` until Ctrl-C or until the cluster ends. Return
-    the exit status.
+    The server listens on ``--ip`` and ``--port`` until Ctrl-C, or until a request finds that
+    the cluster has ended. Return the exit status.
     """
     with watching_client(args) as client:
         try:

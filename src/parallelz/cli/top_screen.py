@@ -172,8 +172,8 @@ def _queue_line(queue: Queue) -> str:
 def _failure_lines(overview: Overview) -> list[str]:
     """Return the lines of ``ipclusterz top`` about recently failed tasks, the latest first.
 
-    Failures with the same cause share one line, which ends like "and 12 more". So one repeated
-    error does not push the others off the screen.
+    Failures with the same cause share one line, which ends like "and 12 more". This way, one
+    repeated error does not push the others off the screen.
     """
 
     def cause(failed: FailedTask) -> Cause:

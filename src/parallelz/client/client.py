@@ -477,7 +477,7 @@ class Client:
     def __iter__(self) -> Iterator[DirectView]:
         """Yield a `DirectView` of each single engine, in the order of `ids`.
 
-        So ``for engine in rc:`` lets you give each engine its own call or data.
+        With ``for engine in rc:``, you can give each engine its own call or data.
         """
         return (self[engine_id] for engine_id in self.ids)
 
@@ -990,8 +990,8 @@ class Client:
     def metadata(self) -> MutableMapping[str, object]:
         """A mapping from the ids of this client's tasks to their metadata.
 
-        Use it to look up, for example, on which engine and when a task ran. An entry exists
-        only while you keep the task's AsyncResult.
+        Use it to look up, for example, on which engine and when a task ran. Once a task has
+        ended, its entry exists only while you keep its AsyncResult.
         """
         return ResultRegistry(self.connection.ledger, is_metadata=True)
 
@@ -1264,7 +1264,7 @@ class Client:
         return self._dashboard.open(port, opens_browser=browser)
 
     def dump(self, path: str | os.PathLike[str] | None = None) -> dict[str, object]:
-        """Return everything that the controller knows about tasks, engines, queues and peers.
+        """Return a summary of the controller's state: tasks, engines, queues and peers.
 
         Use this snapshot to investigate a cluster that seems stuck, or attach it to a bug
         report.

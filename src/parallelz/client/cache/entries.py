@@ -192,10 +192,10 @@ class Entries:
     def _shared_change(self, cwd: str, key: bytes, here: Files) -> str:
         """Return a text such as "data.csv has changed" for a file that the function names.
 
-        Such a file, named by a string in the function's code, is an input of every call, so its
-        change outdates all their results. Return "" if none has changed. The earlier states of
-        these files are stored once for all calls, under `key`. `cwd` was the working directory
-        then.
+        Such a file, named by a string in the function's code, is an input of every call unless
+        tasks write it, so its change outdates all their results. Return "" if none has changed.
+        The earlier states of these files are stored once for all calls, under `key`. `cwd` was
+        the working directory then.
         """
         if (cwd, key) not in self._shared_changes:
             record = self.shelf.find([key])[0] if key else None
@@ -214,7 +214,7 @@ class Entries:
 
         A file that the function names, such as "out.csv", normally outdates all its results
         when it changes. But tasks change their outputs themselves, so a change in one outdates
-        only the results of the tasks that write there.
+        only the results of the tasks that have used it.
         """
         return name in self._outputs or self.shelf.find([_output_key(name)]) != [None]
 

@@ -71,11 +71,11 @@ class Files:
             self._known.update(zip(new, self._answer(new), strict=True))
 
     def stamp(self, use: Use) -> bytes:
-        """Return a quick fingerprint of a file or other input, which any change alters.
+        """Return a quick fingerprint of a file or other input, to detect changes.
 
-        A file's content is not hashed for it. The cache compares the stamps from before and
-        after a task, to notice an input that changed while the task ran. `use` is the kind of
-        input and its name.
+        For a file's content, it consists of the inode, size and times. The cache compares the
+        stamps from before and after a task, to notice an input that changed while the task ran.
+        `use` is the kind of input and its name.
         """
         return cast("bytes", self.ask("stamp", use))
 
