@@ -96,8 +96,9 @@ class Dashboard:
     def _repr_html_(self) -> str:
         """Return HTML with a link to the dashboard, which a notebook shows for this object.
 
-        Under Jupyter, a second link goes through the notebook's server. It also works if the
-        browser is on another computer than the dashboard.
+        Under Jupyter, a second link goes through the notebook's server. It needs
+        jupyter-server-proxy, and also works if the browser is on another computer than the
+        dashboard.
         """
         if self.is_closed:
             return "Dashboard: closed"

@@ -155,9 +155,9 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Convert joblib's `n_jobs` to the number of batches that may run at once.
 
-        That is at most one per engine. None and -1 mean all engines, and -2 all but one. The
-        result is at least 2 unless `n_jobs` is 1, because with 1 joblib runs the batches in
-        this process instead of on the cluster.
+        That is normally at most one per engine. None and -1 mean all engines, and -2 all but
+        one. But the result is at least 2 unless `n_jobs` is 1, because with 1 joblib runs the
+        batches in this process instead of on the cluster.
         """
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")

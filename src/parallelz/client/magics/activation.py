@@ -39,8 +39,8 @@ def activate_for_first(find_clients: FindClients) -> None:
     """Register ``%px`` and the other magics in IPython, unless it has a ``%px`` already.
 
     Each new client calls this, so the magics work without any setup, and those that the user
-    has activated stay. They use the first of the open clients that `find_clients` returns.
-    Outside IPython, this does nothing.
+    has activated stay. They use one of the open clients that `find_clients` returns, as `load`
+    describes. Outside IPython, this does nothing.
     """
     shell = running_shell()
     if shell is not None and "px" not in shell.magics_manager.magics["line"]:
@@ -50,8 +50,9 @@ def activate_for_first(find_clients: FindClients) -> None:
 def load(shell: Shell, find_clients: FindClients) -> None:
     """Register ``%px`` and the other magics in IPython, as for ``%load_ext parallelz``.
 
-    At each call, a magic uses the first open client that `find_clients` returns. So the magics
-    can be loaded before a client exists, and keep working when the user replaces it.
+    At each call, a magic uses the first open client from `find_clients` that a variable of the
+    user refers to, or else the first of all. This way, the magics can be loaded before a client
+    exists, and keep working when the user replaces it.
     """
     register(shell, lambda: _view_of_first(shell, find_clients()), "")
 

@@ -92,7 +92,7 @@ class MapFunction:
         """Return the map's function to submit, with what the program changed in its modules.
 
         Engines import those modules themselves, and would miss a global that the program has
-        set there. If there are such changes, the function is pickled with them now, and the
+        set there. Unless `changes` is None, the function is pickled with them now, and the
         result is that pickle, a `Fixed`. Otherwise it is the callable `sent`.
         """
         return self.sent if self.changes is None else self.fixed(self.sent)
@@ -100,8 +100,9 @@ class MapFunction:
     def definition_of(self, function: Function) -> Definition:
         """Pickle the map's function, or a wrapper of it, into the form that engines load.
 
-        The `Definition` includes what the program has changed in its own modules, such as
-        globals that it has set, because engines would not get that by importing them.
+        If the map's mode asks for it, the `Definition` includes what the program has changed in
+        its own modules, such as globals that it has set, because engines would not get that by
+        importing them.
         """
         mode = self.mode
         if mode.engine_state and self.changes is None:

@@ -66,7 +66,7 @@ def check_iterable(sequences: Sequence[object]) -> None:
 def check_sequences(method: str, sequences: Sequence[object]) -> None:
     """Raise ValueError if a map has no sequences, and TypeError if one is not iterable.
 
-    So a mistake such as ``map(f)`` or ``map(f, 3)`` fails before any task is submitted.
+    This way, a mistake such as ``map(f)`` or ``map(f, 3)`` fails before any task is submitted.
     `method` is the name that the user has called, such as "imap", for the message.
     """
     if not sequences:
@@ -166,8 +166,8 @@ def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
 def as_sliceable(sequence: Iterable[object]) -> Sliceable:
     """Return `sequence` in a form that can be cut into one part for each engine.
 
-    An object with a length and slices, such as a list or an array, is returned itself. Any
-    other iterable, such as a generator, is read into a list.
+    An array, or a `Sequence` other than a deque, is returned itself. Any other iterable, such
+    as a generator, is read into a list.
 
     Raises
     ------

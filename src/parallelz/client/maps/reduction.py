@@ -78,9 +78,9 @@ def reduced(
 
 
 def _windows(sequence: Iterable[object], engine_count: int) -> Iterator[list[ResultValue]]:
-    """Yield the input of a reduction in batches, so that an iterator need not fit in memory.
+    """Yield the input of a reduction in parts, so that an iterator need not fit in memory.
 
-    An input with a length is one batch. From an iterator, a batch has about `WINDOW_BYTES` of
+    An input with a length is one part. From an iterator, a part has about `WINDOW_BYTES` of
     data, or a few results of tasks, but at least two items per engine if that many are left.
     """
     if isinstance(sequence, Sized):

@@ -103,7 +103,7 @@ def streams_of(seed: object) -> Streams | None:
     """Convert the user's option ``seed`` to `Streams`, which make random numbers repeatable.
 
     None means no seeding, and is returned unchanged, as is a `Streams`. Raise TypeError or
-    ValueError unless the seed is a non-negative integer or a tuple of them.
+    ValueError unless the seed is a non-negative integer, or a tuple or list of them.
     """
     return seed if seed is None or isinstance(seed, Streams) else Streams(seed)
 

@@ -53,8 +53,8 @@ _item_of = itemgetter(*ITEM_KEYS)
 class Presence(NamedTuple):
     """The Unix times at which an engine joined and left the cluster.
 
-    A report needs them so that an engine does not count as idle while it was absent. A time is
-    infinite if it is unknown, or if the engine has not left.
+    A report needs them so that an engine does not count as idle while it was absent. Both are
+    infinite if the history has no record of them, and `left_s` is if the engine has not left.
     """
 
     joined_s: float = -math.inf
@@ -99,8 +99,8 @@ _engine = functools.lru_cache(4096)(PastEngine)  # so that tasks share them
 class PastTask(msgspec.Struct, gc=False):  # there may be millions
     """The times, sizes and outcome of one finished task, for a performance report or trace.
 
-    They come from the history. All times are Unix times by the clock of the controller, so that
-    tasks on different hosts can be compared.
+    They come from the history. The moments are Unix times, roughly adjusted to the clock of the
+    controller, so that tasks on different hosts can be compared.
     """
 
     id: TaskId
