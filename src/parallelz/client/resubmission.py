@@ -56,7 +56,8 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
 
     This implements `Client.resubmit`. `jobs` names the tasks; None means the latest one. Their
     functions, arguments and options come from the history, so this client need not have them.
-    If any of that is missing, raise `NotRecorded` and submit none of the tasks.
+    If a function or its arguments cannot be found, raise `NotRecorded` and submit none of the
+    tasks.
     """
     chosen = -1 if jobs is None else jobs
     task_ids = ids_of(connection, chosen)

@@ -32,9 +32,9 @@ class RemoteHistory:
         return [RecordedRun(*row) for row in ask_recorder(self._connection, "runs", {})]
 
     def engine_changes(self, run: int | None = None) -> list[EngineChange]:
-        """Return the recorded times at which engines joined or left the cluster.
+        """Return when each engine joined the cluster or, if it has left, when it left.
 
-        Reports need them to know how long each engine was available. `run` is the number of one
+        Reports need this to know how long each engine was available. `run` is the number of one
         life of the cluster, from start to stop; None means all runs.
         """
         rows = ask_recorder(self._connection, "engine_changes", {"run": run})

@@ -77,10 +77,8 @@ def stack_lines(stacks: Stacks) -> list[str]:
 class StacksNow(list[EngineStacks]):
     """The list that `Client.stacks` returns: each engine's current task and its call stack.
 
-    Print it to see where slow or stuck tasks are, in the form of tracebacks. Engines that are
-    at the same line are printed together.
-
-    Engines that are at the same line are printed together.
+    Print it to see where slow or stuck tasks are, in the form of tracebacks. Engines with the
+    same function and stack are printed together.
     """
 
     def __str__(self) -> str:

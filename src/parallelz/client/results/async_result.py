@@ -731,9 +731,8 @@ class AsyncResult(Future[R]):
         """Return a result by its index, or an entry of the metadata by its name.
 
         For example, ``ar[0]`` is the value of the first task, and ``ar["stdout"]`` is the
-        printed text. Indexing never waits.
-
-        An index raises TimeoutError until its own task has ended.
+        printed text. Indexing does not wait for tasks: an index raises TimeoutError until its
+        own task has ended.
         """
         if isinstance(key, str):
             if key not in METADATA_KEYS:
@@ -1131,8 +1130,8 @@ class AsyncResult(Future[R]):
     def _has_arrived(self) -> bool:
         """Return whether the controller has confirmed these tasks; if not, ask it to.
 
-        Confirmed tasks survive the exit of this client, and other clients can look them up. A
-        task that has ended is confirmed once the history has it. This does not wait.
+        Other clients can look up confirmed tasks, which usually also survive the exit of this
+        client. A task that has ended is confirmed once the history has it. This does not wait.
         """
         return have_arrived(self._connection, self._submissions())
 

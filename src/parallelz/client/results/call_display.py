@@ -107,9 +107,8 @@ class News:
     def read(self) -> None:
         """Print the tasks' output that has arrived since the last call, and count new failures.
 
-        The display calls this periodically while the user waits. It updates `states`,
-        `first_failure` and `large`, from which the progress bar and the line about a failure
-        are made.
+        The display calls this periodically while the user waits. It updates `states` for the
+        progress bar, `first_failure` for the line about a failure, and `large`.
         """
         for submission, count in self._read_counts.items():
             # Then `stream_output`, or a pool, shows it.

@@ -83,8 +83,8 @@ def failed_items(answer: Answer | None, first: int, count: int) -> range:
 class _Note(str):
     """A note on a map's exception: a string that also remembers which items it is about.
 
-    Code that reports the error can so find the failed items without parsing the text. `items`
-    is None in the note that shows an item's arguments. It is pickled as a plain string.
+    This way, code that reports the error can find the failed items without parsing the text.
+    `items` is None in the note that shows an item's arguments. It is pickled as a plain string.
     """
 
     items: range | None = None  # that the error concerns; None: it shows their arguments
@@ -178,8 +178,8 @@ def error_line(
 def items_in(note: str) -> range | None:
     """Return the indices of the failed items that an exception note names, or else None.
 
-    This recognizes the notes made by `note_on`, such as "It was item 3 of the map". So code
-    that has only the exception can find out which items of a map it concerns.
+    This recognizes the notes made by `note_on`, such as "It was item 3 of the map". This way,
+    code that has only the exception can find out which items of a map it concerns.
     """
     return note.items if isinstance(note, _Note) else None
 

@@ -102,8 +102,9 @@ def buffer_bytes(place: TaskRef) -> int:
     """Return the bytes of large data, such as arrays, in a task's result; 0 until it ends.
 
     These buffers travel outside the pickle, and count even if they are still on another host.
-    Callers decide by the size whether to pass a result to the next task by reference or as a
-    value. `place` is the task's submission and its index in that.
+    Callers use the size, for example, to decide whether to pass a result on by reference, and
+    to limit how far an `imap` runs ahead of its reader. `place` is the task's submission and
+    its index in that.
     """
     answer = place[0].answers[place[1]]
     buffers = () if answer is None else answer.buffers

@@ -437,8 +437,8 @@ class AsyncMapResult(AsyncResult[list[R]]):
         """Return the exception that a map of `count` items raises for its failed tasks.
 
         A single failure gives its own error, as a plain loop would. Several give a
-        `CompositeError` that lists the failed items, unless only the first is to be raised. A
-        note tells the user about ``return_exceptions=True``.
+        `CompositeError` that lists the failed items, unless only the first is to be raised.
+        Usually, a note tells the user about ``return_exceptions=True``.
         """
         if len(failures) == 1 or self._raises_alone:
             error = failures[0].error.with_traceback(None)

@@ -133,7 +133,7 @@ class Bar:
             write_safely("stderr", f"{self._text()}\n{self.reason}".rstrip() + "\n")
 
     def _rate(self) -> float | None:
-        """Return how many items finish per second, or None if none has finished yet.
+        """Return how many items finish per second; None if none has since measuring began.
 
         The bar shows this rate, and may estimate the remaining time from it. The measurement
         starts again after a debugger has closed, because time at a breakpoint would distort it.

@@ -116,8 +116,9 @@ class OutputEcho:
         """Print some of a task's output here, unless it is a repeat or over the rate limit.
 
         `kind` is "stdout" or "stderr". `offset` is how many characters the task wrote to that
-        stream before `text`. The same text at the same offset counts as a repeat, so a message
-        that every task prints appears only once. `finish` reports what was left out.
+        stream before `text`. Without `is_only_copy`, the same text at the same offset counts as
+        a repeat, so a message that every task prints appears only once. `finish` reports what
+        was left out.
         """
         if not text:
             return
