@@ -307,7 +307,7 @@ class LocalControl:
         Return the id of the set, by which it can be stopped or restarted; `engine_set_id`
         chooses it. `engines` names the launcher, such as "slurm", and `launcher_options` are
         for that. `changes` overrides options of the engines, such as `labels`. For None, the
-        cluster's own settings apply.
+        cluster's own settings apply, or those of the launcher that `engines` names.
         """
         options = changed(self.config.engine, changes or {})
         name = engines or self.config.cluster.engines

@@ -124,7 +124,7 @@ class Translated(NamedTuple):
 def translate(program: str, argv: Sequence[str]) -> Translated:
     """Replace ipyparallel's flags in the arguments of a program. All others stay as they are.
 
-    So old scripts keep working: for example, ``--nodb`` becomes ``--store=none``, and
+    This way old scripts keep working: for example, ``--nodb`` becomes ``--store=none``, and
     ``--debug`` is dropped. `program` is the name of our command, such as "ipcontrollerz". Call
     this before argparse sees `argv`.
 

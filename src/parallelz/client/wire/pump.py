@@ -670,7 +670,8 @@ def _size_of(message: Message, buffers: Sequence[Buffer]) -> int:
     """Return roughly how many bytes a message and its buffers take on the network.
 
     Only the pickled data counts, because the rest is small. The client uses this to limit the
-    size of each batch that it sends, so that one batch does not occupy the controller for long.
+    size of each envelope (group of messages) that it sends, so that none occupies the
+    controller for long.
     """
     size = len(getattr(message, "data", b""))
     items = getattr(message, "items", ())

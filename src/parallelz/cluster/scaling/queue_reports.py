@@ -17,8 +17,8 @@ REFRESH_PERIOD_S = 60.0  # some systems need a command for each job's reason
 class QueueReporter:
     """Tells the controller why the batch jobs of a cluster are still waiting in the queue.
 
-    Only the process that has submitted the jobs asks the batch system. Through the controller,
-    every client can then explain to its user why tasks wait without any engine.
+    The process that looks after the jobs asks the batch system. Through the controller, every
+    client can then explain to its user why tasks wait without any engine.
     """
 
     def __init__(self, engine_sets: EngineSets) -> None:

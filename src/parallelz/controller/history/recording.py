@@ -133,8 +133,8 @@ class Recording:
     """The controller's side of the task history, which a separate recorder process writes.
 
     It sends the recorder records and queries, tracks what is stored, and restarts the recorder
-    if it dies. Messages of clients and engines are acknowledged only once they are stored, so a
-    controller that is killed loses nothing.
+    if it dies. While recording works, messages of clients and engines are acknowledged only
+    once they are stored, so a controller that is killed loses nothing.
 
     Parameters
     ----------
@@ -236,8 +236,9 @@ class Recording:
         """Queue a record of a client's newly submitted tasks for the history.
 
         `name` is that of their function, and `buffers` has their large arguments. Return
-        whether the arguments are small enough for the history to keep. If not, the tasks cannot
-        be run again from the history alone, as after a restart of the controller.
+        whether the history may keep the arguments, which must be neither private nor too large.
+        If not, the tasks cannot be run again from the history alone, as after a restart of the
+        controller.
         """
         is_kept = record.keeps_payload(message, buffers)
         if is_kept and (buffers or isinstance(message, SubmitMap)):
@@ -562,11 +563,11 @@ class Recording:
 
     @property
     def _target(self) -> int:
-        """The number of the batch of records that has, or will have, the latest queued record.
+        """The number of the envelope that has, or will have, the latest queued record.
 
-        Records go in numbered batches (envelopes) to the recorder, the process that writes the
-        history. Once it has acknowledged this number, everything queued so far is stored. So
-        whatever must wait for the history waits for this number.
+        Records go in numbered envelopes (groups of messages) to the recorder, the process that
+        writes the history. Once it has acknowledged this number, everything queued so far is
+        stored. So whatever must wait for the history waits for this number.
         """
         made = self._acked_before + self._sender.number
         return made + bool(self._sender.waiting) + bool(self._records)
@@ -592,7 +593,8 @@ class Recording:
 
         This delays a step, such as confirming tasks to a client, until it would survive the
         controller's death. `act` also runs if there is no history, or recording has been given
-        up. With `is_urgent`, the records are sent at once instead of with the next batch.
+        up. With `is_urgent`, the records are sent at once instead of being collected a little
+        longer.
         """
         target = self._target
         is_safe = self._start is None or target <= self._acked_before + self._acked
@@ -621,10 +623,11 @@ class Recording:
             self._note_ends(task_ids, is_recorded=item is not None)
 
     def client_is_gone(self, client: Link) -> None:
-        """Store in the history all results, even large ones, that a departed client missed.
+        """Store in the history the results that a departed client missed, even large ones.
 
         Otherwise they would be lost, and the user could not fetch them with a later client.
-        Their engines keep them until they are stored. `client` is the link to that client.
+        Their engines keep them until they are stored. A size limit still applies. `client` is
+        the link to that client.
         """
         for item, hold, task_ids in self.pending_acks.delivered(client, all_of_them=True):
             if item is None:
@@ -762,8 +765,8 @@ class Recording:
     def ask(self, session: Session, message: AskHistory) -> bool:
         """Forward a client's query to the recorder, the process that keeps the task history.
 
-        The query follows all queued records, so a client always finds the tasks that it has
-        just submitted. `answered` later passes the reply to that client's `session`.
+        The query follows all queued records, so that a client finds the tasks that it has just
+        submitted. `answered` later passes the reply to that client's `session`.
 
         Returns
         -------
@@ -843,9 +846,9 @@ class Recording:
     def next_deadline_s(self) -> float | None:
         """Return when the controller's loop must next wake up for the sake of the history.
 
-        That is when the collected records must be sent to the recorder process, or when to give
-        up on one that stores nothing. `check_timers` then does it. Return None if nothing
-        waits.
+        That is when to send the collected records to the recorder process, to check on large
+        arguments that are being written to files, or to give up on a recorder that stores
+        nothing. `check_timers` then does it. Return None if nothing waits.
         """
         if self._flush_by_s is not None:
             return self._flush_by_s  # soon, and the other timers are checked then

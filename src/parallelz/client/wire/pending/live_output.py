@@ -61,7 +61,7 @@ class StreamText(msgspec.Struct, frozen=True):
         """Yield the task's output from the character position `start` up to `end`, in pieces.
 
         Text that the client has is yielded as a string, and each gap as the range of its
-        positions. So a reader can remember what it has missed, and show it later.
+        positions. This way a reader can remember what it has missed, and show it later.
         """
         for position, text in self.parts:
             if missing := range(start, min(position, end)):

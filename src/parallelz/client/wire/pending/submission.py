@@ -282,8 +282,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         """Yield the numbers of this call's tasks whose outcome has not arrived, in order.
 
         A number counts all tasks of the client, unlike an index, and is part of the task's id.
-        So the unfinished tasks of a long map can be named to the controller without building an
-        id for each.
+        This way the unfinished tasks of a long map can be named to the controller without
+        building an id for each.
         """
         kept = [self.answer] if self.several is None else self.several
         are_pending = map(operator.is_, kept, itertools.repeat(None))
@@ -303,9 +303,9 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     def notable_indices(self, start: int) -> list[int]:
         """Return the indices of this call's finished tasks that may have output or errors.
 
-        They are in order of arrival, and the first `start` of them are left out. So a live
-        display can pass how many it has seen, and get only the rest, without scanning a whole
-        map at each refresh.
+        They are in order of arrival, and the first `start` of them are left out. This way a
+        live display can pass how many it has seen, and get only the rest, without scanning a
+        whole map at each refresh.
         """
         if self.unsliced is not None:
             return self.unsliced[start:]
@@ -457,8 +457,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         """Free the pickled results of all tasks that arrived in one answer, even small ones.
 
         Call this after their values were unpickled and copied, so that the client does not hold
-        the same data twice. `answer` is that batch of a map's results. Its tasks still count as
-        finished.
+        the same data twice. `answer` has the results of consecutive tasks of a map. These tasks
+        still count as finished.
         """
         assert self.several is not None
         count = answer.end - answer.first
