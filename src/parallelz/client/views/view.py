@@ -342,9 +342,9 @@ class View(ABC):
     def marked(self, label: str | None, tags: object, **others: object) -> Self:
         """Return a copy of the view with the given options, or the view itself if all are None.
 
-        So the keywords of one call, as in ``view.map(f, items, label="fit")``, apply only to
-        that call. `others` are further options, such as `seed`. None keeps the view's own
-        value.
+        This way, the keywords of one call, as in ``view.map(f, items, label="fit")``, apply
+        only to that call. `others` are further options, such as `seed`. None keeps the view's
+        own value.
         """
         others["label"], others["tags"] = label, tags
         for value in others.values():  # each map asks, and a comprehension takes longer
@@ -585,8 +585,8 @@ class View(ABC):
     def _at(self, targets: Targets) -> Self:
         """Return a copy of this view for the engines `targets`, or the view itself for None.
 
-        So ``view.execute(code, targets=[0, 1])`` can use other engines for one call, with the
-        same options, without changing the view.
+        This way, ``view.execute(code, targets=[0, 1])`` can use other engines for one call,
+        with the same options, without changing the view.
         """
         if targets is None:
             return self
@@ -816,8 +816,8 @@ class View(ABC):
 
         Unlike in `map`, `f` gets a whole part of each sequence, not one item. Functions that
         you decorate with `parallel` run this way. `dist` is "b" for consecutive blocks, or "r"
-        for round-robin. On a `LoadBalancedView`, `chunksize` sets the length of the parts. This
-        returns at once; ``get()`` waits for the joined result.
+        for round-robin. On a `LoadBalancedView`, `chunksize` limits the length of the parts.
+        This returns at once; ``get()`` waits for the joined result.
         """
 
         refuse_cache(self._cache, "a parallel function")

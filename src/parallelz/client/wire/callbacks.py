@@ -60,8 +60,8 @@ class CallbackThread:
     def close(self) -> None:
         """Wait until all queued callbacks have run, and end their background thread.
 
-        So no callback is lost when the client closes. One that is queued later still runs, in a
-        thread that ends right after it.
+        This way, no callback is lost when the client closes. One that is queued later still
+        runs, in a thread that ends right after it.
         """
         with self._lock:
             self._idle_s = 0.0

@@ -359,7 +359,7 @@ class Connection:
         return self.tunnel is not None
 
     def check_open(self) -> None:
-        """Raise ClientClosed if the client is closed, or ClusterError if it has no controller.
+        """Raise ClientClosed if the client is closed, or ClusterError if its cluster is gone.
 
         Call this before submitting or waiting, so that the user gets an error with the reason,
         and does not wait for an answer that cannot come.
@@ -595,7 +595,8 @@ class Connection:
         Returns
         -------
         list of Submission
-            One, unless there are no items or other tasks were submitted in between.
+            Usually one. Several if, for example, other tasks were submitted in between, and
+            none if there are no items.
         """
         self._check_room()
         definition = self.definitions.of(function)

@@ -150,8 +150,8 @@ class Inbox:
     def _check_new_engines(self) -> None:
         """Warn if waiting tasks may run on a new engine that lacks a variable they need.
 
-        A plain `push` sets a variable only on the engines that are present. A task that reads
-        it would fail on an engine that has joined since.
+        A plain `push` sets a variable only on the engines that are present. On an engine that
+        has joined since, a task that reads it could silently use another value.
         """
         if self._ledger.awaited:
             self.linter.check_engines(self.pump.notices.append)
@@ -258,7 +258,8 @@ class Inbox:
         sent earlier are unfinished.
 
         A new controller would otherwise get tasks whose functions it lacks. `envelope_count` is
-        passed on in that report; it counts the batches of messages that the link sends again.
+        passed on in that report; it counts the envelopes (groups of messages) that the link
+        sends again.
         """
         with self._registration:
             pop_all(self.pump.waiting, DefineFunction)  # they come first now

@@ -118,9 +118,9 @@ class _Local(threading.local):
     """Holds, for each thread, the call whose arguments that thread is pickling.
 
     Pickle passes no context to an `AsyncResult` among the arguments, so the result looks here
-    to register as an input of the call. Until the first result is met, this holds only the
-    client's `Ledger`, from which an `OpenCall` is then made, because most calls have no results
-    among their arguments.
+    to register as an input of the call. Until the first result is met, this usually holds only
+    the client's `Ledger`, from which an `OpenCall` is then made, because most calls have no
+    results among their arguments.
     """
 
     call: OpenCall | Ledger | None = None

@@ -116,7 +116,7 @@ class Seen:
         return is_new
 
     def knows(self, argument: object) -> bool:
-        """Return whether this very object was an argument of an earlier call of the client.
+        """Return whether this very object is remembered as an argument of an earlier call.
 
         If it is large, it may then be sent to each engine only once, as a whole. So the caller
         need not search its attributes for repeated data.
@@ -421,7 +421,7 @@ class CallPickler:
 
 
 def _arguments_of(call: Call) -> dict[int, object]:
-    """Return the arguments that may be large, also those in lists and dicts, by their ids.
+    """Return the arguments that may be large, also those in short lists and dicts, by id.
 
     A map counts these ids over all its calls. That finds a large object which several calls
     have, so that each engine gets it only once.

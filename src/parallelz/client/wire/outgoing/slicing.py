@@ -169,7 +169,7 @@ def _have_type(kind: type, values: Iterable[object], count: int) -> bool:
 class Slicer:
     """Reads the calls of a map as they are needed, and pickles them one slice at a time.
 
-    A *slice* is a run of consecutive calls that travel in one message.
+    A *slice* is a group of consecutive calls that travel in one message.
 
     Parameters
     ----------

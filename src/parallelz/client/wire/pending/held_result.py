@@ -15,10 +15,10 @@ from parallelz.protocol.held import ValueBytes, first_marker, marker_in
 class HeldResult(Sequence[Buffer]):
     """A large result whose data has stayed on an engine's host, and can be downloaded.
 
-    So a result that only other tasks need does not have to travel to the client. The hosts keep
-    the data as long as this object lives. It takes the place of the buffers in an `Answer`, the
-    record of a finished task. Its items are *markers*, which are placeholders for the real
-    buffers.
+    This way, a result that only other tasks need does not have to travel to the client. The
+    hosts keep the data as long as this object lives. It takes the place of the buffers in an
+    `Answer`, the record of a finished task. Its items are *markers*, which are placeholders for
+    the real buffers.
 
     Attributes
     ----------

@@ -383,8 +383,8 @@ class Ledger:
     def show(self, message: LiveOutput) -> None:
         """Store the output that a running task has just sent, such as printed text.
 
-        So the user can see it before the task ends. Nothing is printed here. Output of a task
-        that has already ended is dropped.
+        This way, the user can see it before the task ends. Nothing is printed here. Output of a
+        task that has already ended is dropped.
         """
         number = int(message.task_id[self._prefix_length :])
         submission = self.awaited.get(number)
@@ -431,7 +431,7 @@ def _pending_count(submission: Submission, numbers: Sequence[int]) -> int:
     """Return how many task numbers at the start are consecutive and still unfinished.
 
     `numbers` are the tasks whose results have arrived in one message, and `submission` is the
-    map of the first one. Such a run is stored in one step, which is faster than task by task,
+    map of the first one. Such a range is stored in one step, which is faster than task by task,
     and overwrites no earlier result.
     """
     assert submission.several is not None
