@@ -40,7 +40,7 @@ class Runs:
 
         If they cannot share a message, the previous ones are queued first. `digest` identifies
         their function, and `items` has the arguments of each task; this object may change that
-        list. Tasks with buffers or inputs need `put_task` instead.
+        list. Tasks with buffers, inputs or reserved cores need `put_task` instead.
         """
         first = self._first
         if (

@@ -43,9 +43,9 @@ class ExpectedEngines:
     def engines_failed(self, offer: Offer | None, now_s: float) -> None:
         """Record that a supervisor's engines have died and that it starts no others.
 
-        If no other engines join within `FAILED_GRACE_S`, the tasks that need them fail instead
-        of waiting forever. `offer` has the labels and resources that these engines had, if
-        known.
+        If no other engines have joined or are expected after `FAILED_GRACE_S`, the tasks that
+        need them fail instead of waiting forever. `offer` has the labels and resources that
+        these engines had, if known.
         """
         self._failed_s = now_s
         if offer is not None and (offer.labels or offer.resources):

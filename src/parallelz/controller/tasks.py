@@ -464,9 +464,9 @@ class Tasks:
     def place(self, now_s: float) -> None:
         """Assign ready tasks to engines and send them, if `handle` has postponed that.
 
-        Placing once after many events lets the tasks for an engine share messages. Nothing is
-        placed while the writing of saved maps is behind. Queued follow-up events and transfers
-        are handled in any case.
+        Placing once after many events lets the tasks for an engine share messages. It stays
+        postponed while the writing of saved maps is behind. Queued follow-up events and
+        transfers are handled in any case.
         """
         if self._is_to_place and not self.saving.is_behind:
             self._is_to_place = False
@@ -552,7 +552,12 @@ class Tasks:
     # -- the way to the engine and back ----------------------------------------------------
 
     def _place(self, engine_id: EngineId, placed: Sequence[PlaceBatch]) -> None:
-        """Send tasks to an engine, in as few messages as possible."""
+        """Carry out the scheduler's placements for one engine: send it the tasks.
+
+        The definition of a function goes first, unless the engine has it already. Each task
+        goes with its arguments and its inputs (results of other tasks). Tasks share messages
+        where possible.
+        """
         session = self._sessions.by_engine[engine_id]
         sender: Sender | Stage = session.bulk.sender
         session.bulk.mark_dirty()
@@ -664,8 +669,7 @@ class Tasks:
     def _forget(self, action: EndBatch) -> None:
         """Free the arguments of tasks that have ended, and count them in the progress.
 
-        When the last of the tasks that were submitted together has ended, their inputs (results
-        of other tasks) are released, too, unless other tasks need them.
+        Their inputs (results of other tasks) are released, too, unless other tasks need them.
         """
         key = (action.session_id, action.origin)
         work = self._work[key]

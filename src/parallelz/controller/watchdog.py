@@ -117,7 +117,7 @@ def secrets_for(order: StartOrder) -> ClusterSecrets:
 class Watchdog:
     """Runs a controller on a remote host, and ends it when nobody needs it any more.
 
-    Its orders come over SSH from the *keeper*, the process that manages the cluster. If the
+    Its orders come from the *keeper*, the process that holds the SSH login to this host. If the
     keeper stays silent or gone for too long, the controller is killed.
 
     Parameters
@@ -144,7 +144,7 @@ class Watchdog:
 
         An earlier watchdog and controller of the cluster are killed first, and the runtime
         directory is removed at the end. The status is `remote.LOST` if the controller was
-        killed because the process that manages the cluster stayed away.
+        killed because the keeper, which holds the SSH login, stayed away.
         """
         waking = signal_pipe(signal.SIGTERM, signal.SIGINT, SIGCHLD)
         ready, ready_writer = os.pipe()
@@ -246,9 +246,9 @@ class Watchdog:
 def _take_descriptors() -> tuple[Lines, int]:
     """Reserve standard input and output for talking to the keeper over SSH.
 
-    The keeper is the process that manages the cluster. Return a reader of its orders and the
-    file descriptor for answers. Afterwards, anything printed goes to the log on standard error,
-    so that it cannot corrupt the answers.
+    The keeper is the process that holds the SSH login to this host. Return a reader of its
+    orders and the file descriptor for answers. Afterwards, anything printed goes to the log on
+    standard error, so that it cannot corrupt the answers.
     """
     orders, answers = os.dup(0), os.dup(1)
     redirect(0)
@@ -261,10 +261,10 @@ def _take_descriptors() -> tuple[Lines, int]:
 def _run_first_order(orders: Lines, answers: int) -> int:
     """Wait for the order to start a controller, run that, and return its exit status.
 
-    `orders` come over SSH from the keeper, the process that manages the cluster, and `answers`
-    is the file descriptor for replies. If an order to end arrives with the first one, this
-    starts nothing, and stops any earlier controller of the cluster. It raises `ClusterError` if
-    the keeper leaves without an order.
+    `orders` come from the keeper, the process that holds the SSH login to this host, and
+    `answers` is the file descriptor for replies. If an order to end arrives with the first one,
+    this starts nothing, and stops any earlier controller of the cluster. It raises
+    `ClusterError` if the keeper leaves without an order.
     """
     while (lines := orders.receive()) is not None:
         if not lines:
@@ -283,9 +283,9 @@ def _run_first_order(orders: Lines, answers: int) -> int:
 def main() -> int:
     """Run the watchdog process, which an SSH login starts on the controller's host.
 
-    It reads from standard input which controller to start, runs it, and kills it if the process
-    that manages the cluster stays away. Return the controller's exit status, or 1 after an
-    error, which is logged.
+    It reads from standard input which controller to start, runs it, and kills it if the keeper,
+    which holds that login, stays away. Return `remote.LOST` in that case, 1 after an error,
+    which is logged, and otherwise the controller's exit status.
     """
     lead_group()
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)

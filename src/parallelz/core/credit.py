@@ -91,8 +91,8 @@ def pause_s(placed_s: float, engine_count: int) -> float:
 def recall_cost_s(placed_count: int, engine_count: int) -> float:
     """Estimate the seconds that it takes to get queued tasks back from busy engines.
 
-    `engine_count` engines hold `placed_count` tasks between them. The scheduler moves tasks to
-    idle engines only if waiting would cost more than this.
+    `engine_count` engines hold `placed_count` tasks between them. The scheduler weighs this
+    cost against waiting before it moves tasks to idle engines.
     """
     return placed_count * RECALL_S + pace_s(engine_count - 1) / 2
 

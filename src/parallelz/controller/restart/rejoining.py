@@ -232,7 +232,7 @@ class Rejoining:
                 self._tasks.handle(message, engine, now_s, buffers, places=False)
 
     def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
-        """Return whether this controller placed all reported tasks on the engine `source`.
+        """Return whether the reported tasks are a range that is placed on engine `source`.
 
         Then the report can be handled as a whole. Otherwise some tasks may be from before a
         restart and still unknown, so each result must be handled on its own.
@@ -452,10 +452,10 @@ class Rejoining:
         self._catch_up(resume.session, now_s)
 
     def _is_pending(self, task_id: TaskId) -> bool:
-        """Return whether a task is live, or the history has listed it as unfinished.
+        """Return whether a task is known to be unfinished: live, or still to be restored.
 
-        Such a task cannot have ended, so the history need not be asked about it when its client
-        returns after a controller restart.
+        The history need not be asked about such a task when its client returns after a
+        controller restart.
         """
         if task_id in self._missing.get(session_of(task_id), ()):
             return not self._scheduler.board.has_ended(task_id)
