@@ -414,8 +414,9 @@ class Membership:
         """Check the process of a peer whose connection broke, and set when to give it up.
 
         An engine gets no tasks meanwhile. A dead one is only awaited until its supervisor
-        reports, and a stopped one for longer than usual. `check_timers` drops the peer unless
-        it has reconnected by then.
+        reports, and a stopped one for longer than usual. `check_timers` normally drops the peer
+        unless it has reconnected by then. No time is set if the peer seems to run and its other
+        link is still connected.
         """
         verdict = self._judge(session.peer, self._host_id)
         logger.info("= a connection to %r broke: it is %s", session, verdict.value)

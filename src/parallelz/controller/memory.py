@@ -44,8 +44,8 @@ class MemoryReturn:
     """Returns freed memory to the system after a burst of many tasks or much data.
 
     Python and the C library would keep it, so an idle controller would stay large, perhaps on a
-    shared login node. It acts only after the burst, because collecting garbage is slow while
-    many tasks are live.
+    shared login node. It tries to wait for the end of the burst, because collecting garbage is
+    slow while many tasks are live.
     """
 
     def __init__(self) -> None:
@@ -56,7 +56,7 @@ class MemoryReturn:
     def update(self, live_count: int, received_bytes: int, now_s: float) -> None:
         """Watch the controller's load, and return freed memory to the system after a burst.
 
-        A burst is over when `live_count`, the number of unfinished tasks, has fallen to an
+        A burst is over when `live_count`, the number of unfinished tasks, has fallen below an
         eighth of a high peak. It also counts if the running total `received_bytes` has grown by
         16 MiB. Memory is returned 1 s and 10 s later, so that an idle controller does not stay
         large.

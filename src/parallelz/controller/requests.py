@@ -92,7 +92,8 @@ class _Order(NamedTuple):
     """A client's request, such as to clear engines, whose reply waits for those engines.
 
     `waiting` has the engines that have neither answered nor died yet. When it is empty, the
-    client gets its reply: the error `loss` if that is set, and otherwise success.
+    client gets its reply. That is the error `loss` if it is set and the engine has died without
+    answering.
     """
 
     client: Session

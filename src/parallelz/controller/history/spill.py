@@ -79,8 +79,8 @@ _decode = msgspec.msgpack.Decoder(Head).decode
 def _key_of(task_id: TaskId) -> Digest:
     """Return the key under which a spill file stores the result of a task: its encoded id.
 
-    So results that unfinished tasks need share one index with functions, whose keys are hashes,
-    and a restarted controller can find both.
+    This way results that unfinished tasks need share one index with functions, whose keys are
+    hashes, and a restarted controller can find both.
     """
     return Digest(task_id.encode())
 
@@ -464,7 +464,7 @@ class SpilledArguments:
         Returns
         -------
         Work or None
-            None if only the client of the task may have that part.
+            None if the function or the arguments are missing; only the client may have them.
         """
         inputs = () if task.options is None else task.options.inputs
         if definition is not None and task.is_whole and not inputs:

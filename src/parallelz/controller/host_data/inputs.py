@@ -30,8 +30,8 @@ from parallelz.store.restored import Ends, ended_from
 class Inputs:
     """Keeps the results that unfinished tasks take as arguments, until these tasks end.
 
-    So one task's result can be passed to another without waiting for the client. If the first
-    task had ended before, its result is requested from the client or the history.
+    This way one task's result can be passed to another without waiting for the client. If the
+    first task had ended before, its result is requested from the client or the history.
 
     Parameters
     ----------

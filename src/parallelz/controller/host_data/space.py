@@ -22,8 +22,9 @@ CROWDED_SHARE = 0.5  # of the limit of a host's memory; beyond it, idle spare co
 class HostSpace:
     """Frees room for large results on hosts, by deleting spare copies and moving values.
 
-    So an engine can store its next result, or receive an input, although its host is full.
-    Copies that other hosts have, too, go first; only then are results moved to other hosts.
+    This way an engine can store its next result, or receive an input, although its host is
+    full. Copies that other hosts have, too, go first; only then are results moved to other
+    hosts.
     """
 
     def __init__(self, transfers: Transfers, staging: Staging) -> None:
@@ -80,9 +81,9 @@ class HostSpace:
         """Return whether a host can take more bytes, and is still far from having to spill.
 
         To spill is to move large values from memory to the disk. The host `site` has room if it
-        has spilled nothing, is not known to be full, and would use at most half of its memory
-        limit with `nbytes` more. The controller checks this before it copies inputs there ahead
-        of need.
+        has reported that nothing is spilled, is not known to be full, and would use at most
+        half of its memory limit with `nbytes` more. The controller checks this before it copies
+        inputs there ahead of need.
         """
         return (
             not self._is_crowded(site, nbytes) and site.load_bytes + nbytes <= site.full_bytes

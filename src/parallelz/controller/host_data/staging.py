@@ -333,8 +333,9 @@ def _detour(stage: Stage, value: Value, target: Site) -> str:
     """Return why data for an engine's host passes through the controller, or "".
 
     Hosts normally fetch large data directly from each other. The text, such as "a cannot reach
-    b at <url>", explains the detour to a user who asks about the task. `stage` is the engine's
-    queue, and `target` is where `value` is being copied to.
+    b at <url>", explains the detour to a user who asks about the task. It is also "" if the
+    host has no depot. `stage` is the engine's queue, and `target` is where `value` is being
+    copied to.
     """
     host = stage.engine.peer.host
     if cause := value.refused.get(stage.engine.depot):

@@ -273,7 +273,7 @@ class PendingAcks:
 
         For example, a client keeps large arguments until then, to send them again after a crash
         of the controller. The acknowledgements still wait until the recorder has stored its
-        envelope number `target`, which records the ends. None: there is no history.
+        envelope number `target`, which records the ends. None: they wait for no record.
         """
         holds: list[PendingAck] = []
         for task_id in task_ids if self._until_ended else ():

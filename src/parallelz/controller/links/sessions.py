@@ -166,8 +166,8 @@ class Session:
     def supervise(self, message: Supervises) -> None:
         """Store a supervisor's report of the engine processes that it has started and watches.
 
-        So the controller knows whom to ask to kill or replace an engine, which engines are
-        still starting, and whether more will come.
+        This way the controller knows whom to ask to kill or replace an engine, which engines
+        are still starting, and whether more will come.
         """
         self.is_introduced = True
         self.children = message.session_ids
@@ -495,8 +495,8 @@ class Sessions:
     def announce(self, engine: EngineInfo) -> None:
         """Tell all clients that an engine has joined.
 
-        So they can add it to their lists of engines without asking. The message also has the
-        listing of the Python packages that the engine has reported.
+        This way they can add it to their lists of engines without asking. The message also has
+        the listing of the Python packages that the engine has reported.
         """
         session = self.by_engine.get(engine.engine_id)
         self.tell_clients(EngineJoined(engine, "" if session is None else session.packages))
