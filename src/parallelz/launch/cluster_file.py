@@ -156,8 +156,8 @@ class ClusterFacts(msgspec.Struct):
     def is_running(self) -> bool:
         """Whether any process of this cluster is alive. True if this host cannot tell.
 
-        If not, the cluster file is left over from a crash, so it may be removed and another
-        cluster may take its id.
+        Batch jobs of engines do not count. If this is False, the cluster file is left over from
+        a crash, so it may be removed and another cluster may take its id.
         """
         if self.controller is not None and not self.controller.pid:
             return True  # only its batch system could tell
@@ -186,9 +186,9 @@ class ClusterFacts(msgspec.Struct):
     def how_to_end(self) -> str:
         """Return advice on how to end this cluster, for a user who is on another host.
 
-        It is part of messages which say that the cluster's id is taken. It names the host on
-        which to run ``ipclusterz stop``. If this host cannot see that the cluster is alive, it
-        also offers ``ipclusterz clean --force``.
+        It is part of messages, such as the one that the cluster's id is taken. It names the
+        host on which to run ``ipclusterz stop``. If this host cannot see that the cluster is
+        alive, it also offers ``ipclusterz clean --force``.
         """
         advice = f"log in to {self.host} and run `ipclusterz stop`"
         if self.is_locked:
@@ -395,8 +395,8 @@ def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
 def read_if_running(path: Path) -> ClusterFacts | None:
     """Return the content of a cluster file if its cluster may be running on any host.
 
-    Return None if there is no such file, or if all its processes have ended. So a file that a
-    crash has left behind is not mistaken for a cluster to connect to.
+    Return None if there is no such file, or if all its processes have ended. This way, a file
+    that a crash has left behind is not mistaken for a cluster to connect to.
     """
     facts = read(path)
     return facts if facts is not None and facts.is_running else None

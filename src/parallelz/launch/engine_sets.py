@@ -186,8 +186,8 @@ class EngineSets:
     def has_losses(self) -> bool:
         """Whether a set, or a job that can be replaced, has ended without being stopped.
 
-        Only then may jobs need replacing, or waiting tasks be left without engines. So the
-        thread that replaces jobs checks this before it asks the controller about tasks.
+        Then jobs may need replacing, or waiting tasks may be left without engines. The thread
+        that replaces jobs checks this before it asks the controller about tasks.
         """
         return bool(self.lost() or self.replaceable())
 
@@ -275,8 +275,8 @@ class EngineSets:
 
         That is so if the running sets have more engines in all, or if a batch job that has
         ended may be replaced. Such a job counts only if no engine is present, or if its engines
-        have labels or resources. If this is False and there are no engines, waiting tasks will
-        never run.
+        have labels or resources. If this is False and there are no engines, waiting tasks
+        cannot run until a new set is started.
         """
         if any(not present_count or is_special(each) for each in self.replaceable().values()):
             return True

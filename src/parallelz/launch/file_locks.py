@@ -74,8 +74,8 @@ def hold(path: Path) -> int | None:
 def is_held(path: Path) -> bool | None:
     """Return whether a process on any host has locked a file; None if that is unknown.
 
-    A cluster's processes lock such a file with `hold` while they exist. So a host that shares
-    the directory, but cannot see their pids, learns whether the cluster is alive.
+    A cluster's processes lock such a file with `hold` while they exist. This way, a host that
+    shares the directory, but cannot see their pids, learns whether the cluster is alive.
     """
     if not mount_of(path).shares_locks:
         return None

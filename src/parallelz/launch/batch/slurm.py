@@ -217,8 +217,8 @@ class Slurm(BatchSystem):
     def describe_command(self, job_id: str) -> list[str]:
         """Return the ``scontrol`` command that shows a job's state and paths.
 
-        The paths tell our job from another one with the same id before it is cancelled. For a
-        job that has just ended, the output also has its exit code.
+        Before a dead cluster's job is cancelled, the paths tell it from another one with the
+        same id. For a job that has just ended, the output also has its exit code.
         """
         which = ["--oneliner", self.listed_id(job_id)]
         return ["scontrol", *_cluster_of(job_id), "show", "job", *which]

@@ -101,8 +101,8 @@ def read_settings(settings: Sequence[Setting], command: Command) -> Configuratio
     """Check options such as ``--Cluster.n=4``, and return their values by section.
 
     The strings from the command line are converted to the types of their options, as in
-    ``{"Cluster": {"n": 4}}``. Repeated options become a list. Raise MisusedOption for an
-    invalid value, or for an option that `command` does not have.
+    ``{"Cluster": {"n": 4}}``. An option that takes a list or dict may be repeated. Raise
+    MisusedOption for an invalid value, or for an option that `command` does not have.
     """
     texts_of: dict[tuple[str, str], list[str]] = {}
     for setting in settings:

@@ -280,7 +280,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         )
 
     def shortfall(self) -> str:
-        """Return which pods have failed permanently while others run; "": none.
+        """Return how the Job has ended, or which of its pods have failed for good; or "".
 
         The text includes the end of their log. It becomes the error of a user who waits for all
         engines, because those of these pods will never join.
