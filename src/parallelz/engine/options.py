@@ -442,7 +442,8 @@ def restart_with_hash_seed() -> None:
     """Run this program again with a fixed PYTHONHASHSEED, unless one is set already.
 
     Engines that were started without the variable then order sets of strings like all others.
-    Setting it is not enough, because Python reads it only at its start.
+    Setting it is not enough, because Python reads it only at its start. Windows cannot replace
+    a process, so there only child processes get the seed.
     """
     if not os.environ.get(HASH_SEED_VARIABLE):
         restart_with(hash_seed_variables())

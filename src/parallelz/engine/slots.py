@@ -139,8 +139,8 @@ class Slots:
         """Claim those of `ranges` that nobody holds, and yield each with its index.
 
         Each byte range of the lock file stands for a resource, such as an engine number or a
-        share of a GPU. A range is locked only when the caller asks for the next one, so it
-        claims no more than it needs.
+        share of a GPU. Each range is locked just before it is yielded, so the caller claims no
+        more than it takes.
         """
         for index, each in enumerate(ranges):
             if each not in self._taken and self._apply(self._command, each):

@@ -14,11 +14,12 @@ STREAMS = ("stdout", "stderr")
 
 
 class CellOutput:
-    """Buffers the output of a cell that an attached notebook runs on this engine.
+    """Buffers the output of an attached notebook's cell, or of a widget, on this engine.
 
-    The thread of the Jupyter kernel takes the output, in order and many times per second, and
-    sends it to the notebook. Any thread may add something. There is no lock, because a process
-    that the cell forks could find it locked forever. `on_news` is called after each addition.
+    For a cell, the thread of the Jupyter kernel takes the output, in order and many times per
+    second, and sends it to the notebook. Any thread may add something. There is no lock,
+    because a process that the cell forks could find it locked forever. `on_news` is called
+    after each addition.
     """
 
     def __init__(self, on_news: Callable[[], object] = lambda: None) -> None:

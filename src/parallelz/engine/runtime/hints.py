@@ -23,9 +23,10 @@ last_lines: list[Callable[[], str]] = [str]
 def add_hint(error: BaseException) -> None:
     """Add a note to a task's error that explains a likely cause, and what to do.
 
-    Code that works in the user's program may fail on an engine that lacks a module, has another
-    working directory, or has replaced an engine with pushed variables. The error of a failed
-    subprocess gets its last lines of output. Other errors stay as they are.
+    Code that works in the user's program may fail on an engine, for example if that lacks a
+    module, has another working directory, or has replaced an engine with pushed variables. The
+    error of a failed subprocess gets its last lines of output. Errors without a known cause
+    stay as they are.
     """
     if (resources := inheriting.resources()) is not None:
         resources.add_hint(error)

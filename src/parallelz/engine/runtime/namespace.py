@@ -171,7 +171,7 @@ class Main:
         self.namespace._settled()
 
     def clear(self) -> None:
-        """Reset the engine's variables to those that it had at its start.
+        """Reset the engine's variables to those that it had before its startup code ran.
 
         This serves a client's request to clear the engine. It also drops the records of
         initializers and shipped globals, whose variables are gone.

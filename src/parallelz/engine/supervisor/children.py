@@ -206,7 +206,7 @@ class Child(msgspec.Struct, eq=False):
             send_signal(self.pid, number)
 
     def programs(self, tree: ProcessTree) -> list[descendants.Process]:
-        """Return all processes that this engine's tasks have started, including daemons.
+        """Return the processes that this engine's tasks have started, including daemons.
 
         The supervisor ends them when the engine dies, so that they do not run alongside a retry
         of their task. `tree` is a snapshot of the host's processes.

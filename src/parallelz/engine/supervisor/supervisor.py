@@ -531,10 +531,10 @@ class Supervisor:
     def _has_successor(self, child: Child, code: int) -> bool:
         """Return whether to start a replacement for an engine that has exited with `code`.
 
-        One that used too much memory or leaked it is always replaced. Others are replaced if
-        the option `restart` is on and nobody asked them to leave. That excludes cases where the
-        next would fail alike: the controller refused it, or no engine has ever got through its
-        startup.
+        One that exceeded its memory limit, or left because of a leak, is replaced even without
+        the option `restart`. Others are replaced if that is on and nobody asked them to leave.
+        That excludes cases where the next would fail alike: the controller refused it, or no
+        engine has ever got through its startup and this one did not die of SIGKILL.
         """
         phase = child.started.phase
         self._can_start = self._can_start or phase is not Phase.STARTING

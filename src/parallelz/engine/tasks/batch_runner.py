@@ -73,7 +73,7 @@ def _is_large(pickled: Pickled | None) -> bool:
 
 
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
-    """Return whether a task's result is a float, or an integer that fits into 64 bits.
+    """Return whether a task's result is a float, or an integer of magnitude below 2**63.
 
     Such results are written into an array of numbers without pickling, which speeds up maps of
     very short tasks. Subclasses, such as bool, do not count.
