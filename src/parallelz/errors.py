@@ -760,8 +760,8 @@ def rendered_traceback(error: BaseException) -> list[str]:
 def has_our_frames(trace: types.TracebackType | None) -> bool:
     """Return whether code of parallelz was running when an error was raised.
 
-    `trace` is the error's traceback. If so, it is shown without the frames of parallelz, as
-    after Ctrl-C during a wait for results. Other tracebacks are left as they are.
+    `trace` is the error's traceback. Callers use this to decide whether to show it without the
+    frames of parallelz, as after Ctrl-C during a wait for results.
     """
     return any(frame.f_code.co_filename.startswith(PACKAGE_DIR) for frame, _ in walk_tb(trace))
 

@@ -152,11 +152,11 @@ def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
-    """Return the index at which the run of consecutive numbers from index `place` ends.
+    """Return the index at which the consecutive numbers from index `place` end.
 
-    The run has at most `count_max` numbers, and the index is the one after its last. For
-    example, ``[4, 5, 6, 9]`` gives 3 from place 0. Callers can so handle a run of task numbers
-    as one range.
+    At most `count_max` numbers are covered, and the index is the one after the last. For
+    example, ``[4, 5, 6, 9]`` gives 3 from place 0. This way callers can handle consecutive task
+    numbers as one range.
     """
     end_max = min(place + count_max, len(numbers))
     if isinstance(numbers, range):

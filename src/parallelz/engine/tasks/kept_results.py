@@ -49,9 +49,9 @@ class KeptResults:
     def add(self, order: KeepResults) -> None:
         """Record the controller's order to keep the results of some tasks on this host.
 
-        Those results are then written to files instead of being sent. The order may arrive
-        while the task runs, so this also wakes the thread that waits for it with a finished
-        result.
+        Those that are large or have ``keep=True`` are then written to files instead of being
+        sent. The order may arrive while the task runs, so this also wakes the thread that waits
+        for it with a finished result.
         """
         with self._changed:
             self._orders.append(order)

@@ -249,8 +249,9 @@ class Results:
         """Put all unsent results on a link of the calling thread, which must flush it.
 
         A link is a connection to the controller, and each of the engine's two threads has its
-        own. Results of consecutive tasks are merged into one message. They are remembered until
-        the controller acknowledges them, so that they can be sent again.
+        own. Results of consecutive tasks without errors, output or buffers may share one
+        message. All are remembered until the controller acknowledges them, so that they can be
+        sent again.
         """
         with self._lock:
             reports, self._in_hand = self._in_hand, []

@@ -196,7 +196,7 @@ class Runner:
 
         It comes with its buffers, and has the pickled exception, its traceback and the task's
         output, so that the client can raise the error. After an `UnmetDependency`, it asks for
-        another attempt instead. Other exceptions are kept on the engine for the debugger.
+        another attempt instead. Most other exceptions are kept on the engine for the debugger.
         `started_s` is when the task began.
         """
         if self.is_forked:
@@ -415,7 +415,7 @@ class Runner:
     def _awaited(self, value: object) -> object:
         """Run `value` to its end if it is a coroutine, and return its result; else `value`.
 
-        So the function of a task may be an ``async def``, and the client gets what it returns.
+        This way a task's function may be an ``async def``, and the client gets what it returns.
         """
         self.is_disturbed |= type(value) is CoroutineType  # so the next task comes here, too
         return event_loop.awaited(value)

@@ -59,9 +59,9 @@ class CommOutbox:
     ) -> None:
         """Queue a widget's message for the client, or merge it with one that is waiting.
 
-        Changes of attributes are merged, so that only the latest values are sent. Other
-        messages are dropped if too many bytes of them wait. `kind` says whether the widget
-        opens, sends or closes, `comm_id` identifies it, and `buffers` has binary data.
+        Changes of attributes are merged, so that only the latest values are sent. A widget's
+        custom messages are dropped if too many bytes of them wait. `kind` says whether the
+        widget opens, sends or closes, `comm_id` identifies it, and `buffers` has binary data.
 
         Parameters
         ----------
@@ -193,9 +193,9 @@ class CommRelay:
     def can_reach(self, session_id: SessionId) -> bool:
         """Return whether a client may be able to show widgets.
 
-        If not, widget updates for it are dropped instead of piling up. That is so if the client
-        has said that it shows no widgets, if `session_id` is empty, and in a process that a
-        task has forked.
+        If not, widget updates for it are dropped instead of piling up. The result is False if
+        the client has said that it shows no widgets, if `session_id` is empty, and in a process
+        that a task has forked.
         """
         return bool(session_id) and not (
             self._is_disowned or session_id in self._without_widgets

@@ -93,7 +93,7 @@ class BatchJobs(Launcher):
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
         """Validate the user's options for this launcher; return them as its class `Options`.
 
-        Raise ClusterError if one is invalid, such as ``nodes=0``. So a mistake is reported
+        Raise ClusterError if one is invalid, such as ``nodes=0``, so that a mistake is reported
         before any job is submitted.
         """
         options = super().check(launcher_options)
@@ -371,8 +371,8 @@ class BatchJobs(Launcher):
     def is_queued(self) -> bool:
         """Whether any of the jobs waits for its turn in the queue of the batch system.
 
-        That time does not count towards the timeout for engines to start. A job that is stuck,
-        and cannot start by itself, does not count as queued.
+        That time does not count towards the default timeout for engines to start. A job that is
+        stuck, and cannot start by itself, does not count as queued.
         """
         jobs = self._jobs.copy().values()
         return any(job.state == "waiting" and not job.is_stuck for job in jobs)
@@ -553,7 +553,7 @@ class JobEngines(EngineSet, BatchJobs):
 
     @property
     def resubmit_limit(self) -> int:
-        """How many replacement jobs in a row may fail or finish no task, before we give up."""
+        """How many jobs in a row may fail or finish no task, and still be replaced."""
         return getattr(self._config, "resubmit_limit", 0)
 
     @property
@@ -591,8 +591,9 @@ class JobEngines(EngineSet, BatchJobs):
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
         """Submit new jobs in place of those that have ended; return False if one was refused.
 
-        So waiting tasks get engines again, as after a time limit or a preemption. A job is
-        given up after `resubmit_limit` replacements in a row have failed or finished no task.
+        This way waiting tasks get engines again, as after a time limit or a preemption. A job
+        is given up when more than `resubmit_limit` jobs in a row have failed or finished no
+        task.
 
         Parameters
         ----------

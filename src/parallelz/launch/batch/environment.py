@@ -133,8 +133,8 @@ def private_file(profile_dir: Path, cluster_id: str, name: str) -> Path:
 def with_variables(command: Sequence[str], file: Path) -> list[str]:
     """Return a command that reads variables from a private file, then runs `command`.
 
-    `file` is a shell script that exports environment variables. So a job gets secrets without
-    having them in its own script or command line, which other users may see.
+    `file` is a shell script that exports environment variables. This way a job gets secrets
+    without having them in its own script or command line, which other users may see.
     """
     return ["sh", "-c", '. "$0" && exec "$@"', str(file), *command]
 
