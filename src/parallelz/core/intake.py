@@ -169,9 +169,9 @@ class Intake:
     def _admit(self, batch: Batch) -> None:
         """Make tasks wait for their dependencies, or queue them for an engine.
 
-        Every new task enters scheduling here, at once or after it was held back because of a
-        controller restart. A task that can never run, such as one for an engine that is gone,
-        ends with an error instead.
+        New tasks normally enter scheduling here, at once or after they were held back because
+        of a controller restart. A task that can never run, such as one for an engine that is
+        gone, ends with an error instead.
         """
         if batch.options is not None:
             self._admit_with_options(batch, batch.options)

@@ -17,7 +17,7 @@ BATCH_COUNT_MAX = 16_384
 class _ClientTasks:
     """The unfinished batches of one client, found by the number of any of their tasks.
 
-    A batch is a run of consecutively numbered tasks. Only its first number is indexed, so a
+    A batch is a range of consecutively numbered tasks. Only its first number is indexed, so a
     large map needs no entry for each task.
 
     Attributes

@@ -48,8 +48,9 @@ class Tally:
     def begin(self, now_s: float) -> None:
         """Start the clock of this progress bar, because a task has reached an engine.
 
-        Only the first call counts. So the elapsed time and the rate leave out how long the
-        first task was queued. For a map, this also starts the clock of its function.
+        This does nothing if the clock has started already. The elapsed time and the rate leave
+        out how long the first task was queued. For a map, this also starts the clock of its
+        function.
         """
         if self.began_s is None:
             self.began_s = now_s

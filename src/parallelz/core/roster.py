@@ -200,11 +200,11 @@ class Lane:
         self.barred, self.spared = barred, spared
 
     def takers(self) -> list[Engine]:
-        """Return the engines that get tasks from this queue whenever they have room.
+        """Return the engines that are available to this queue, whether busy or not.
 
-        Engines that are out of reach, leaving, or reserved for actors are left out. So these
-        are the ones to count on when estimating how long the tasks will wait, or dividing them
-        among hosts.
+        Engines that are out of reach, leaving, or reserved for actors are left out, but not
+        those on which the function keeps failing. These are the ones to count on when
+        estimating how long the tasks will wait, or dividing them among hosts.
         """
         return [e for e in self.engines.values() if e.takes_tasks and e.id not in self.spared]
 
@@ -419,9 +419,9 @@ class Roster:
     def lane_of(self, batch: Batch) -> Lane:
         """Return the queue in which a batch of balanced tasks waits; create it if necessary.
 
-        Tasks share a queue (*lane*) if they need the same, such as labels, cores or a host. So
-        tasks that wait for special engines do not block others. Most tasks need nothing, and
-        get the open lane.
+        Tasks share a queue (*lane*) if they need the same, such as labels, cores or a host.
+        This way, tasks that wait for special engines do not block others. Most tasks need
+        nothing, and get the open lane.
         """
         options = batch.options
         is_picky = options is not None and (
