@@ -348,7 +348,7 @@ LABELS_COUNT_MAX = 256
 
 
 def check_labels(names: Collection[object]) -> None:
-    """Raise ClusterError if an engine gets too many labels or resources, or too long a name.
+    """Raise ClusterError if there are too many labels or resources, or too long a name.
 
     `names` are the user's labels, such as "gpu", or names of resources, by which tasks choose
     their engines. The limits are `LABELS_COUNT_MAX` names of `LABEL_LENGTH_MAX` characters.

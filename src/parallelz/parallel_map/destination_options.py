@@ -17,8 +17,9 @@ _ELSEWHERE = ("host", "profile", "profile_dir")
 def is_local(options: Mapping[str, Any]) -> bool:
     """Return whether a map's cluster options ask for a fixed set of workers on this computer.
 
-    Only then can the number of workers follow from this computer's cores. The answer is False
-    with ``host``, a profile, ``n_max``, or a launcher such as ``engines="slurm"``.
+    Only then does the map itself derive the number of workers from this computer's cores. The
+    answer is False with ``host``, a profile, ``n_max``, or a launcher such as
+    ``engines="slurm"``.
     """
     is_elsewhere = any(map(options.get, (*_ELSEWHERE, "n_max")))
     return not is_elsewhere and options.get("engines") in (None, "local")

@@ -157,9 +157,8 @@ class LocalController(LaunchedController, LocalProcess):
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
         """Stop the controller for good, and wait until it has exited.
 
-        After `grace_s` seconds, kill it and its recorder, the process that writes the task
-        history. If it had already failed, close the listener that has been telling clients and
-        engines why.
+        After `grace_s` seconds, kill it and its process group. If it had already failed, close
+        the listener that has been telling clients and engines why.
         """
         super().stop(grace_s)
         if self._tombstone is not None:

@@ -93,8 +93,8 @@ class LocalProcess(Launcher):
     def terminate(self) -> None:
         """Send SIGTERM to the launched process, and prevent its restart, without waiting.
 
-        So a caller can let several processes shut down at the same time, and then wait for each
-        with `stop`. Calling this again does nothing.
+        This way a caller can let several processes shut down at the same time, and then wait
+        for each with `stop`. Calling this again does nothing.
         """
         with self._may_start:  # a replacement either exists by now, or never will
             self._is_unwanted.set()

@@ -194,8 +194,8 @@ def remote_command(
 def _options_there(engine: EngineOptions, host: HostEngines) -> EngineOptions:
     """Return the options `engine`, overridden by the flags that the user gave for `host`.
 
-    So only the engines of one host may get ``--labels=gpu``, for example. Raise ClusterError if
-    a flag is invalid.
+    This way the engines of just one host can get ``--labels=gpu``, for example. Raise
+    ClusterError if a flag is invalid.
     """
     parser = _HostParser(host.host, add_help=False)
     add_flags(parser, EngineOptions)

@@ -224,9 +224,9 @@ class EnginesKeeper:
     def _check_failure(self, login: Login, code: int) -> None:
         """Decide what to do about an ssh process that has exited with the error `code`.
 
-        If the connection broke or the remote process was killed, and ``restart`` is on,
-        schedule another login after a backoff. Otherwise log the failure for the user. If this
-        login never got into the host, move its engines to spare hosts.
+        If ``restart`` is on, and a host that was reached before is lost or the remote process
+        has crashed, schedule another login after a backoff. Otherwise log the failure for the
+        user, and move the engines to spare hosts if this login never got into the host.
         """
         name = login.host.host
         what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"

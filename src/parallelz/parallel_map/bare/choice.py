@@ -42,8 +42,8 @@ def why_not_bare(destination: Destination) -> str:
     """Return the reason why a map needs a cluster, or "" if bare forks may run it.
 
     *Bare forks* are workers that the program forks itself, without a controller. They start
-    faster, but lack some features, so a reason may be "it has cluster options". This checks
-    only the options and the code. `TaskData` may still refuse the items later.
+    faster, but lack some features, so a reason may be "it has cluster options". This does not
+    look at the items, so `TaskData` may still refuse them later.
     """
     call = destination.call
     if destination.block is not None:
