@@ -65,3 +65,10 @@ def test_a_dependency_is_a_set_that_keeps_its_rules(lv: LoadBalancedView) -> Non
     assert later.success_only is True
     with pytest.raises(ValueError, match="count tasks differently"):
         _ = either | later
+
+
+def test_a_union_with_nothing_is_a_copy() -> None:
+    original = Dependency(["a"], all=False)
+    united = original.union()
+    united.add("b")
+    assert (set(original), set(united), united.all) == ({"a"}, {"a", "b"}, False)

@@ -84,7 +84,8 @@ class StacksNow(list[EngineStacks]):
     def __str__(self) -> str:
         groups: dict[tuple[str, ...], list[EngineLoad]] = {}
         for each in self:
-            groups.setdefault((each.load.function, *each.lines()), []).append(each.load)
+            doing = each.load.function if each.load.task else each.load.state
+            groups.setdefault((doing, *each.lines()), []).append(each.load)
         blocks = [[_heading(loads), *lines] for (_, *lines), loads in groups.items()]
         text = "\n".join(line for block in blocks for line in block)
         return printable(text) or "there are no engines"

@@ -67,7 +67,7 @@ class Dependency(set[str]):
     def add(self, task: object) -> None:
         """Add a task to those that this dependency waits for.
 
-        Unlike `set.add`, this takes an `AsyncResult` as well as an id, and adds the ids of all
+        Unlike ``set.add``, this takes an `AsyncResult` as well as an id, and adds the ids of all
         its tasks.
         """
         super().update(task_ids_of(task))
@@ -87,7 +87,7 @@ class Dependency(set[str]):
     def copy(self) -> Dependency:
         """Return a new dependency on the same tasks, with the same rules for their outcomes.
 
-        Unlike `set.copy`, this keeps `all`, `success` and `failure`. You can add tasks to the
+        Unlike ``set.copy``, this keeps `all`, `success` and `failure`. You can add tasks to the
         copy without changing the original.
         """
         return self._like(self)
@@ -114,7 +114,7 @@ class Dependency(set[str]):
         `all`, `success` and `failure`. As with ``|``, a `Dependency` with different rules
         raises ValueError.
         """
-        united = self
+        united = self.copy()
         for other in others:
             united = united | (other if isinstance(other, Dependency) else task_ids_of(other))
         return united

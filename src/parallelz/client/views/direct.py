@@ -276,7 +276,7 @@ class DirectView(View):
         return self._finish(self._builtin_task("pull", _checked(key)), block=True)
 
     def update(self, ns: Mapping[str, object]) -> ResultValue:
-        """Set variables on the engines from a dict of names and values, like `dict.update`.
+        """Set variables on the engines from a dict of names and values.
 
         This is ``push(ns)``, so the view's `block` decides whether it waits or returns an
         `AsyncResult`.

@@ -423,16 +423,17 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         All of them share the one `answer`, so aborting a huge map is cheap. An abort is
         deliberate, so it is not logged as a failure.
         """
-        assert self.unsliced is not None
         for index in [index for index in self.live or () if index in indices]:
             self._settle_live(index, answer)
-        self.unsliced += indices
         self._take_all(indices, answer, answer.status)
 
     def _take_all(self, indices: range, answer: Answer | SliceAnswer, status: str) -> None:
         assert self.several is not None
         count = len(indices)
         self.several[indices.start : indices.stop] = [answer] * count
+        if isinstance(answer, Answer):
+            assert self.unsliced is not None
+            self.unsliced += indices  # only now, because other threads then read these answers
         self.pending_count -= count
         if not self.pending_count:
             self.definitions = ()
