@@ -19,7 +19,7 @@ _VARYING = re.compile(r"0x[0-9a-fA-F]+|\b[0-9a-f]{16}-\d+|\d+(?:\.\d+)?(?:[eE][-
 def clip(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
     """Return a string, with a note in place of the middle if it is too long.
 
-    So a huge error message or traceback cannot swamp a message or the user's screen.
+    This way, a huge error message or traceback cannot swamp a message or the user's screen.
     `length_max` characters are kept, half from each end.
     """
     if len(text) <= length_max:
@@ -123,8 +123,8 @@ def printable(text: str) -> str:
 def plain(value: object) -> str | int | float:
     """Convert a numpy number, an instance of a subclass of str, and the like to a plain value.
 
-    The result is a built-in str, int or float. Messages can encode only these exact types, and
-    users often pass others, such as ``numpy.int64(3)``.
+    The result is a built-in str, int or float. Messages can encode these exact types, but users
+    often pass look-alikes, such as ``numpy.int64(3)``.
 
     Raises
     ------

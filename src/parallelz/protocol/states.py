@@ -85,8 +85,8 @@ def is_failure(status: str) -> bool:
 def by_state(counts: Mapping[str, int]) -> Counter[str]:
     """Convert numbers of tasks by internal status to numbers by the state that users see.
 
-    For example, ``{"ok": 5, "error": 1, "timeout": 2}`` becomes 5 "done" and 3 "failed". So all
-    progress displays count in the same way.
+    For example, ``{"ok": 5, "error": 1, "timeout": 2}`` becomes 5 "done" and 3 "failed". This
+    way, all progress displays count in the same way.
     """
     found: Counter[str] = Counter()
     for status, count in counts.items():
@@ -189,7 +189,7 @@ def cause_in(record: Mapping[str, object]) -> Cause:
     """Return the key by which a failed task is grouped, given its record in the history.
 
     The key is the function, the class of the exception (or else the status), and the message
-    without numbers and file names. So reports can show a thousand similar failures once.
+    without numbers and file names. This way, reports can show a thousand similar failures once.
     """
     error = record["ename"] or record["status"]
     return cause_of(str(record["name"] or "?"), str(error), str(record["evalue"] or ""))

@@ -97,8 +97,8 @@ class DepotLeaving(Message, frozen=True):
     """Depot to controller: my host is leaving, so move my values. Answered by `StopEngine`.
 
     A depot is the process that serves the large arguments and results (values) on one host. It
-    keeps running until the answer comes, so that values of which it has the only copy are not
-    lost.
+    keeps running while it waits for the answer, so that values of which it has the only copy
+    are not lost.
     """
 
 
@@ -197,9 +197,9 @@ class CopyResult(Message, frozen=True):
 class ResultLost(Message, frozen=True):
     """Controller to client: there is no copy of this result any more.
 
-    A large result had stayed on an engine's host, and that host or its file is gone. So the
-    client can raise an error with `cause` when the user asks for the result, instead of
-    waiting.
+    A large result had stayed on an engine's host, and has been lost, as when that host is gone.
+    The client can then raise an error with `cause` when the user asks for the result, instead
+    of waiting.
     """
 
     task_id: TaskId

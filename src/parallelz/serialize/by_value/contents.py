@@ -311,8 +311,8 @@ def _readers_of(sample: object) -> list[Reader]:
 
     Return [] unless it is a built-in container, or a class that pickle's default rule covers.
 
-    With them, `Contents` looks inside many objects at once without pickling them. Objects
-    without readers are opaque: only a pickler can tell what is in them.
+    With them, `Contents` looks inside many objects at once without pickling them. Other
+    objects, apart from code and arrays, are opaque: only a pickler can tell what is in them.
     """
     kind = type(sample)
     if kind in _READERS and kind not in serializers and kind not in copyreg.dispatch_table:
@@ -363,9 +363,9 @@ def is_plain_instance(sample: object) -> bool:
 def _has_own_rule(kind: type) -> bool:
     """Return whether our picklers or cloudpickle may treat a class specially.
 
-    That is so for a class with a registered reducer, one of the standard library, a typing
-    construct, or a handle such as a lock. The attributes of its objects then do not show what
-    their pickle contains, so they must not be read as ordinary instances.
+    That is so for a class with a registered reducer, a typing construct, a handle such as a
+    lock, and nearly all classes of the standard library. The attributes of their objects may
+    not show what a pickle contains, so they must not be read as ordinary instances.
     """
     return (
         kind in reducers(is_bare=True)

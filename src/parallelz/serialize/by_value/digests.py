@@ -97,8 +97,8 @@ def digest_of_bytes(data: bytes) -> Digest:
 class Hasher:
     """A file for a pickler that hashes what is written, instead of keeping it.
 
-    So a large value can be compared with an earlier state of it without the memory for its
-    pickle.
+    This way, a large value can be compared with an earlier state of it without the memory for
+    its pickle.
 
     Set `bytes_left` to stop a pickle that grows too long. Out-of-band buffers do not count for
     that limit.

@@ -264,11 +264,11 @@ class Heritage:
         return [each() for each in self._objects.values()]
 
     def has(self, obj: object) -> bool:
-        """Return whether the forked workers have inherited this very object.
+        """Return whether this very object is recorded as one that the forks inherit.
 
-        Only then can a pickle name it by its id instead of copying it. An object that merely
-        reuses the id of a freed one does not count. Whether it has changed since the fork is
-        not checked.
+        A pickle can then name it by its id instead of copying it. An object that merely reuses
+        the id of a freed one does not count. Whether it has changed since the fork is not
+        checked.
         """
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
@@ -480,7 +480,8 @@ class Comparison:
     def reference(self, obj: object) -> Inherited | None:
         """Return a stand-in for an object that forks have, or None if it must be copied.
 
-        It must be copied if it was created or changed after the fork.
+        It must be copied if it was created or changed after the fork. Changed attributes of a
+        function or class travel with its stand-in instead.
         """
         if self.heritage.is_partial and self.heritage.is_inherited_class(obj):
             return Inherited(self.heritage, obj)
@@ -574,7 +575,7 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
     object: it loads as the worker's own one, so nothing is copied. None means that the object
     must be pickled as usual.
 
-    An object that has changed since the fork gets one only with `even_if_changed`.
+    Data that has changed since the fork gets one only with `even_if_changed`.
     """
     comparison = current.get()
     if comparison is None:
@@ -627,9 +628,9 @@ def needs_no_reading(code: object) -> bool:
 def has_variable(module: str, name: str, value: object) -> bool:
     """Return whether the receiver has inherited a variable of a module in its present state.
 
-    If so, the forked workers already see `value` under `name`, and nothing needs to be sent or
-    warned about. `module` is "" for the script. The answer is False for engines that are not
-    forks.
+    If so, the forked workers already see `value` under `name`, so it need not be copied or
+    warned about. Changed attributes of a function or class do not count. `module` is "" for the
+    script. The answer is False for engines that are not forks.
     """
     comparison = current.get()
     variables = comparison.heritage.variables.get(module, {}) if comparison else {}

@@ -204,9 +204,9 @@ def _globals_to_send(
     `names` are the globals that it reads, and `home` is the name of their module. If `share` is
     given, it provides stand-ins for the values.
 
-    The function is pickled by value, so the receiver has none of its globals. Both dictionaries
-    are keyed by name. A value that cannot be pickled does not stop the function from being
-    sent: its reason later explains the `NameError` if the task uses it.
+    The function is pickled by value, so its globals must travel with it. Both dictionaries are
+    keyed by name. A value that cannot be pickled does not stop the function from being sent:
+    its reason later explains the `NameError` if the task uses it.
     """
     injected: dict[str, object] = {}
     withheld: dict[str, str] = {}
@@ -403,9 +403,10 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, obj: object) -> object:  # noqa: C901, PLR0912 - one arm for each kind
         """Return a reduce tuple for an object that plain pickle cannot send properly.
 
-        pickle calls this hook for each object. It handles functions and classes that cannot be
-        imported, handles such as locks, memoryviews and types with registered reducers.
-        NotImplemented leaves any other object to pickle.
+        pickle calls this hook for most objects, but not for basic ones such as lists. It
+        handles functions and classes that cannot be imported, handles such as locks,
+        memoryviews and types with registered reducers. NotImplemented leaves any other object
+        to pickle.
         """
         kind = type(obj)
         if kind in self._ordinary:
@@ -580,9 +581,9 @@ class _Trial(ByValuePickler):
 class _Optional(NamedTuple):
     """Wraps a pickled annotation, which arrives as `substitute` if it cannot be loaded.
 
-    So a function still runs on an engine that lacks a module which only its type hints need.
-    `substitute` is usually the annotation's text, and `outside` has the functions and classes
-    that `pickled` refers to.
+    This way, a function still runs on an engine that lacks a module which only its type hints
+    need. `substitute` is usually the annotation's text, and `outside` has the functions and
+    classes that `pickled` refers to.
     """
 
     pickled: bytes
@@ -640,7 +641,7 @@ def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
     """Return a reduce tuple for a memoryview, which pickle alone cannot send.
 
     The receiver gets an equal, read-only view. Contiguous memory travels as an out-of-band
-    buffer, so it is not copied.
+    buffer, usually without a copy.
     """
     if not _can_be_cast(view) and (array := _as_array(view)) is not None:
         return (_make_memoryview_of, (array,))
@@ -800,8 +801,8 @@ def module_with(name: str, value: object) -> str | None:
 class TooLarge(Exception):
     """Raised to stop pickling a value, once its size exceeds a limit.
 
-    So a caller that only needs to know whether a value is small does not pay for pickling all
-    of a huge one.
+    This way, a caller that only needs to know whether a value is small does not pay for
+    pickling all of a huge one.
     """
 
 
@@ -889,8 +890,8 @@ class DataPickler(ByValuePickler):
     def reducer_override(self, obj: object) -> object:
         """Replace each function or class that cannot be imported by its index in `outside`.
 
-        pickle calls this hook for each object. So the pickle has only the data, and the code
-        can be sent separately. All other objects are treated as by `ByValuePickler`.
+        This is a hook of pickle. The pickle then has only the data, and the code can be sent
+        separately. All other objects are treated as by `ByValuePickler`.
         """
         if type(obj) in self._ordinary:
             return NotImplemented
