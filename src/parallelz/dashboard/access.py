@@ -53,8 +53,8 @@ class Access:
         """Trade a single-use code for the dashboard's token; None if it is wrong or used.
 
         The browser is opened with such a code, from `single_use_code`, and the page then
-        fetches the token with it. So the token never appears in a command line, which other
-        users could read.
+        fetches the token with it. This way the token never appears in a command line, which
+        other users could read.
         """
         expected, given = self._once.encode(), code.encode(errors="replace")
         if not expected or not secrets.compare_digest(expected, given):
@@ -133,8 +133,8 @@ def is_in_jupyter() -> bool:
 def _name_in(host: str) -> str:
     """Return the host name or IP address in an HTTP ``Host`` value, without the port.
 
-    For example, ``Node1:8790`` gives ``node1``, and ``[::1]:8790`` gives ``::1``. Requests are
-    allowed or refused by this name alone.
+    For example, ``Node1:8790`` gives ``node1``, and ``[::1]:8790`` gives ``::1``. The checks of
+    a request's host and origin compare only this name.
     """
     if host.startswith("["):
         return host[1:].partition("]")[0]

@@ -112,7 +112,7 @@ class LiveState:
     def connection(self) -> Connection | None:
         """Return the dashboard's connection to the controller; None if no cluster is running.
 
-        If there is no connection yet, try to make one, at most every few seconds. So the
+        If there is no connection yet, try to make one, at most every few seconds. This way the
         dashboard finds a cluster that starts later than it does.
         """
         with self._lock:

@@ -56,7 +56,7 @@ class Records:
     """Looks up tasks in a cluster's history for the dashboard: searches, failures, details.
 
     It reads the history's SQLite file where it can, which works even after the cluster has
-    stopped, and otherwise asks the controller. Every method raises `ParallelzError` if the
+    stopped, and otherwise asks the controller. Most methods raise `ParallelzError` if the
     history cannot be read.
     """
 

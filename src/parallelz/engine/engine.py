@@ -247,7 +247,8 @@ class Engine:
 
         The child is a copy of the engine, and must not send on the engine's connections or run
         its cleanup. So it drops the engine's capture of output, debugger, signal handlers and
-        exit handlers. It also gets other random numbers, unless the user has seeded them.
+        exit handlers. It also gets other random numbers from numpy and torch, unless the user
+        has seeded them.
         """
         lenders.clear()
         self.at_end.clear()

@@ -105,9 +105,9 @@ class Debugging:
     def stop_at(self, frame: FrameType) -> None:
         """Pause the running task at a breakpoint, so that the user at a client can debug it.
 
-        `frame` is the one that has called `breakpoint` or `set_trace`. The breakpoint is
-        skipped if nobody has responded to an earlier one of that client. Outside a task, or in
-        a process that a task has forked, an ordinary `pdb` opens instead.
+        `frame` is the one that has called `breakpoint` or `set_trace`. If nobody has responded
+        to an earlier breakpoint, the tasks that the client had submitted by then skip theirs.
+        Outside a task, or in a process that a task has forked, an ordinary `pdb` opens instead.
         """
         task_id = output.task_id
         if self._say is None or task_id is None:
@@ -148,8 +148,8 @@ class Debugging:
         """Open the debugger on the error that is about to end the running task.
 
         This implements ``%pdb on`` for engines: the user at the client can inspect the frames
-        before the task fails. Do nothing if nobody has responded to an earlier stop of that
-        client's tasks.
+        before the task fails. If nobody has responded to an earlier stop, do nothing for the
+        tasks that the client had submitted by then.
         """
         task_id = output.task_id
         if task_id is not None and self._is_attended(task_id):

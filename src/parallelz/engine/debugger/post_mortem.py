@@ -297,7 +297,7 @@ def _array_bytes(array: Any) -> int:  # noqa: ANN401 - of any library
 
 
 def _is_open(value: object) -> bool:
-    """Return whether an object is an open file, an open connection or a held lock.
+    """Return whether an object seems to be an open file, an open connection or a held lock.
 
     A failed task's frames are not kept for debugging if they refer to one, because it would
     stay open and could block other tasks.
@@ -318,10 +318,10 @@ def _is_open(value: object) -> bool:
 
 
 def _is_builtin(attribute: object) -> bool:
-    """Return whether an attribute of a class exists (is not None) and is written in C.
+    """Return whether a class attribute is not None, and not a Python property or method.
 
-    The variables of a failed task are measured through such attributes, like numpy's
-    ``nbytes``. A property or method in Python could be slow.
+    Such an attribute is usually written in C, like numpy's ``nbytes``. The variables of a
+    failed task are measured through these, because code in Python could be slow.
     """
     return attribute is not None and not isinstance(
         attribute, property | types.FunctionType | types.MethodType

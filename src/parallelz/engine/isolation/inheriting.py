@@ -47,7 +47,7 @@ def resources() -> ProgramResources | None:
     """Return the record of the program's open files and connections, in a map's fork.
 
     A worker that `parallelz.map` has forked uses it to avoid sharing them with the program, and
-    to explain errors that they cause. Return None in any other process.
+    to explain errors that they cause. Return None in a process that was not forked for a map.
     """
     return None if program is None else program.resources
 
@@ -95,11 +95,11 @@ def _has_own_streams() -> bool:
 
 
 def begin_engine(alive_fd: int, *kept_fds: int) -> None:
-    """Prepare an engine that its supervisor has just forked to work as a pool's worker.
+    """Prepare an engine that its supervisor has just forked to work for a pool or a map.
 
     Close the descriptors that it has inherited from the supervisor, which are not the engine's
-    to hold open, and call `begin_worker`. `kept_fds`, the files of the user's program and
-    `alive_fd`, a pipe that breaks when the supervisor exits, stay open.
+    to hold open, and call `begin_worker`. `kept_fds`, the files of the user's program and of a
+    debugger, and `alive_fd`, a pipe that breaks when the supervisor exits, stay open.
     """
     assert program is not None
     gc.freeze()  # so that no object of the supervisor closes its file again

@@ -46,11 +46,11 @@ def _note_torch() -> None:
 
 
 def prevent_seeding_on_import() -> None:
-    """Install a hook that undoes any seeding of random generators by a user's module.
+    """Install a hook that undoes the seeding of global generators by a user's module.
 
     Otherwise ``np.random.seed(0)`` at the top of an imported module would make all engines draw
-    the same numbers. Further hooks seed torch, numba and polars if a seeded task is the first
-    to import them.
+    the same numbers. This covers `random`, numpy and torch. Further hooks seed torch, numba and
+    polars if a seeded task is the first to import them.
     """
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
     call_after_import("torch", _note_torch)

@@ -22,10 +22,11 @@ _MIX_LEFT, _MIX_RIGHT = np.uint32(0xCA01F9DD), np.uint32(0x4973F715)
 
 
 def child_of(seed: Seed, index: int | tuple[int, ...]) -> Any:  # noqa: ANN401 - a seed sequence
-    """Return an object that acts as ``SeedSequence(seed, spawn_key=index)``, but is cheaper.
+    """Return an object that acts as ``SeedSequence(seed, spawn_key=(index,))``.
 
-    It seeds the generator that `parallelz.rng` returns for item `index` of a seeded map.
-    Creating numpy's own object would take longer than all the rest of a short task.
+    It seeds the generator that `parallelz.rng` returns for item `index` of a seeded map. It is
+    usually a cheap stand-in, because creating numpy's own object would take longer than all the
+    rest of a short task. An `index` that is a tuple is the whole spawn key.
     """
     if isinstance(index, tuple):
         return SeedSequence(seed, spawn_key=index)

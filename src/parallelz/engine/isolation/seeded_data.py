@@ -98,8 +98,8 @@ def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
     Otherwise a seeded call that iterates over such a set, or draws from it, could give another
     result on another worker.
 
-    Sets are rebuilt in place. Return the values, with each frozenset among them replaced.
-    Return None if there is no set, or if the user has chosen a hash seed.
+    Sets are rebuilt in place. Return the values, with frozensets of strings among them
+    replaced. Return None if there is no set, or if the user has chosen a hash seed.
     """
     if not has_default_hash_seed():
         return None  # the user has chosen one, and may rely on the numbers that it gives

@@ -140,10 +140,11 @@ def stream_suspended() -> Iterator[None]:
 
 @contextlib.contextmanager
 def generators_kept() -> Iterator[None]:
-    """Restore the states of the global random generators after the block.
+    """Restore the global generators of `random`, numpy, torch and numba after the block.
 
     The program uses this when it recomputes items of a map to check their results. Whether
-    these calls are seeded or not, the program then draws the same numbers as without the check.
+    these calls are seeded or not, the program then draws the same numbers from these generators
+    as without the check.
     """
     with stream_suspended(), _states_restored():
         try:

@@ -158,8 +158,8 @@ class EngineKernel(Kernel):  # type: ignore[misc]
     async def _abort_waiting(self) -> None:
         """Abort the notebook cells that are queued behind one that has just failed.
 
-        So "Run All" stops at the first error. A cell that the frontend sends after it has got
-        the error's reply still runs.
+        This way "Run All" stops at the first error. A cell that the frontend sends after it has
+        got the error's reply still runs.
         """
         self._aborting = True
 
@@ -215,8 +215,8 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         """Compute a reply for a Jupyter frontend by calling `function` in the main thread.
 
         Return the empty reply `usual` instead if that thread is busy with a task, or if
-        `function` fails or takes too long. So tab completion and help never make the frontend
-        hang.
+        `function` fails or takes too long. This way tab completion and help never make the
+        frontend hang.
         """
         call = MainThreadCall(function)
         self._engine.call_in_main_thread(call)
@@ -372,8 +372,8 @@ def _run_cell(
 def _failure_of(error: BaseException) -> Reply:
     """Return the name, message and traceback of a cell's error, as Jupyter displays them.
 
-    The traceback leaves out the frames of parallelz, so that the user sees their own lines. A
-    hint about the likely cause is added if there is one.
+    The traceback leaves out the leading frames of parallelz and IPython, so that it starts in
+    the user's own lines. A hint about the likely cause is added if there is one.
     """
     add_hint(error)
     info, _ = describe(error, files_to_skip())
