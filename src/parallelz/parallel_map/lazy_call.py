@@ -54,8 +54,9 @@ R = TypeVar("R")
 class Results(Iterator[R]):
     """The iterator that `imap` returns, which yields the result for each item.
 
-    Closing it cancels the remaining tasks and ends the map's workers, so nothing keeps running
-    if you leave a loop early. It is closed when it is dropped, and after a ``with`` block.
+    Closing it cancels the remaining tasks and ends any workers that the map has started, so
+    that they do not keep running if you leave a loop early. It is closed when it is dropped,
+    and after a ``with`` block.
     """
 
     def __init__(self, results: Generator[R, None, None]) -> None:

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 class Block(NamedTuple):
     """The record of a ``with parallelz.using():`` block that the program is inside.
 
-    A map finds it with `current_block`, and runs on its engines instead of starting its own.
+    A map finds it with `current_block`, and runs on its engines instead of starting its own,
+    unless the map has `cluster_options`.
 
     Attributes
     ----------
@@ -43,8 +44,9 @@ innermost: ContextVar[Block | None] = ContextVar("block", default=None)
 def current_block() -> Block | None:
     """Return the innermost ``with parallelz.using():`` block around this code, or None.
 
-    A map runs on the engines of that block instead of starting its own. A forked process is in
-    no block, because the connection to those engines belongs to its parent.
+    A map runs on the engines of that block instead of starting its own, unless it has
+    `cluster_options`. A forked process is in no block, because the connection to those engines
+    belongs to its parent.
     """
     block = innermost.get()
     return block if block is not None and block.pid == os.getpid() else None

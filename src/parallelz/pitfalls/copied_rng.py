@@ -138,7 +138,7 @@ def generators_among(values: Mapping[str, object], function: object = None) -> I
     """Yield the random generators among `values`, and those inside them that the code can use.
 
     Each engine gets a copy of these, and so would draw the same numbers, which deserves a
-    warning. A generator that the code never reaches is harmless, and is left out.
+    warning. One inside an object is harmless if the code never reaches it, and is left out.
 
     Parameters
     ----------

@@ -148,12 +148,13 @@ class Linter:
     ) -> None:
         """Warn if a map's random numbers may be equal for all items, or ignore its seed.
 
-        This looks for random generators that `function` reads from modules, and that have no
-        seed. If the workers are forks of the program (`are_forks`), they all have the same copy
-        of one. If the map has a seed (`is_seeded`), that does not reach it.
+        If the workers were started for `parallelz.map`, `imap` or `using`, this looks for
+        random generators that `function` reads from modules, and that have no seed. If the
+        workers are forks of the program (`are_forks`), they all have the same copy of one. If
+        the map has a seed (`is_seeded`), that does not reach it.
 
-        If both hold, it also warns if the code may depend on the order of a set, for example
-        one in the inputs `sequences`, because that order changes with each run.
+        A seeded map on forks also gets a warning if the code may depend on the order of a set,
+        for example one in the inputs `sequences`, because that order changes with each run.
         """
         # Elsewhere, an initializer or a direct call may have replaced the generators.
         if self.mode.fresh_workers and (is_seeded or are_forks):

@@ -73,8 +73,8 @@ class MemoryHolder(Protocol):
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return a private, writable view of each buffer in shared memory that `refs` name.
 
-        So a task may change an array that it has received, and other readers of the same memory
-        do not see that. Raise SerializationError if the bytes no longer exist.
+        This way, a task may change an array that it has received, and other readers of the same
+        memory do not see that. Raise SerializationError if the bytes no longer exist.
         """
 
 
@@ -130,8 +130,8 @@ class MappedFile:
     def view(self, ref: SharedRef) -> memoryview:
         """Return a read-only view of the bytes at `ref` in this file, if possible no copy.
 
-        The view stays valid without this object. All such views share one memory mapping, which
-        is copy-on-write if possible. Code in C may write to them anyway, such as torch or
+        The view stays valid without this object. Such views normally share one memory mapping,
+        which is copy-on-write if possible. Code in C may write to them anyway, such as torch or
         LAPACK to a read-only array. That would kill the process if the system did not copy the
         pages.
         """
@@ -279,9 +279,9 @@ class Pieces:
     def of(cls, block: memoryview, piece_bytes: int) -> Pieces:
         """Wrap a large `block` of bytes as a buffer of pieces, each of `piece_bytes`.
 
-        So data that has arrived in one block can be forwarded in pieces like any other large
-        buffer. The pieces are views of `block`, so nothing is copied, and they never have to be
-        joined. The last piece is smaller, and may be empty.
+        This way, data that has arrived in one block can be forwarded in pieces like any other
+        large buffer. The pieces are views of `block`, so nothing is copied, and they never have
+        to be joined. The last piece is smaller, and may be empty.
         """
         made = cls(
             block[start : start + piece_bytes]
@@ -364,8 +364,9 @@ def is_gone(buffer: Buffer) -> bool:
 def view_of(buffer: Buffer) -> memoryview:
     """Return the bytes of any kind of buffer as one contiguous, read-only view.
 
-    So a reader need not care whether the data is plain bytes, lies in shared memory, or has
-    arrived in pieces, which this joins. Raise SerializationError if its shared memory is gone.
+    This way, a reader need not care whether the data is plain bytes, lies in shared memory, or
+    has arrived in pieces, which this joins. Raise SerializationError if its shared memory is
+    gone.
     """
     if isinstance(buffer, SharedBuffer | Pieces):
         return buffer.view()

@@ -69,8 +69,8 @@ Otherwise a map in another thread could mistake these new files for the user's.
 def _renew_lock() -> None:
     """Give a newly forked process its own, unlocked `_setting_up` lock.
 
-    The parent holds that lock while it forks workers, so the child inherits it locked. Without
-    a new one, a task that calls `parallelz.map` itself would hang.
+    A map may hold that lock when the program forks, so the child may inherit it locked. Without
+    a new one, the child would hang if it ran a map on forks of its own.
     """
     global _setting_up
     _setting_up = threading.Lock()

@@ -73,7 +73,7 @@ class _Keeper:
         """Forget the idle cluster without stopping it, because this process is a new fork.
 
         The parent keeps that cluster for its next map, so the child must neither use it nor
-        stop it at exit. This also sets up the empty state of a new keeper.
+        stop it at exit. `__init__` also calls this, to set up the empty state.
         """
         self._lock = threading.Lock()
         self._idle: _Idle | None = None
