@@ -38,8 +38,8 @@ class Mount(NamedTuple):
     def is_network(self) -> bool:
         """Whether this file system's files are on another host, or may be, as with FUSE.
 
-        SQLite's shared memory does not work between hosts, so a history database on such a file
-        system is opened by only one process at a time.
+        SQLite's shared memory does not work between hosts, so a process that writes a history
+        database on such a file system locks out all others.
         """
         return self.type.partition(".")[0] in _NETWORK_TYPES
 

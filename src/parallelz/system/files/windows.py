@@ -150,8 +150,8 @@ def replace(source: str | os.PathLike[str], target: str | os.PathLike[str], /) -
 def remove(path: str | os.PathLike[str]) -> None:
     """Remove a file, if it exists.
 
-    Windows refuses that while another process, such as a virus scanner, has the file open. So
-    this retries for up to `PATIENCE_S` before it raises PermissionError.
+    Windows may refuse that while another process, such as a virus scanner, has the file open.
+    So this retries for up to `PATIENCE_S` before it raises PermissionError.
     """
     with contextlib.suppress(FileNotFoundError):
         _patiently(lambda: os.unlink(path))

@@ -113,8 +113,8 @@ def job_memory_bytes(environ: Mapping[str, str]) -> int:
 def job_name(environ: Mapping[str, str]) -> str:
     """Return a text that identifies the batch job of this process; "" outside a job.
 
-    It is usually the job's id, from a variable such as SLURM_JOB_ID in `environ`. Two processes
-    with the same text belong to the same job.
+    It is usually the job's id, from a variable such as SLURM_JOB_ID in `environ`. Comparing it
+    tells whether another process belongs to the same job.
     """
     grid_engine = environ.get("JOB_ID", "") if "NSLOTS" in environ else ""
     return next(filter(None, map(environ.get, JOB_VARIABLES)), grid_engine)

@@ -34,8 +34,8 @@ def output_paths(prefix: str) -> list[str]:
 def plain(data: bytes) -> bytes:
     """Remove the zero bytes that separate tasks in captured output, and normalize newlines.
 
-    An engine captures the output of all its tasks in one file, with a zero byte between tasks.
-    This turns a piece of that file into the text that a user should see.
+    An engine captures the output of its tasks in one file per stream, with a zero byte between
+    tasks. This turns a piece of such a file into the text that a user should see.
     """
     return data.replace(b"\0", b"").replace(os.linesep.encode(), b"\n")
 

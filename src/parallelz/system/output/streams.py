@@ -65,7 +65,8 @@ def are_original() -> bool:
     """Return whether stdout and stderr lead to where those of a child process would.
 
     That is so unless the program has replaced `sys.stdout` or `sys.stderr`, as a notebook does,
-    or has none. Only then may workers print straight to the streams that they inherit.
+    or has none. Only then may a pool's workers that are not forks print straight to the streams
+    that they inherit.
     """
     pairs = (sys.stdout, sys.__stdout__), (sys.stderr, sys.__stderr__)
     return all(stream is not None and stream is first for stream, first in pairs)

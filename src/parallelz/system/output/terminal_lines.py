@@ -15,8 +15,9 @@ _PARTS = re.compile(r"\x1b\[([\d;?]*)([@-~])|[\r\n\b]|[^\r\n\b\x1b]+|\x1b")
 def as_shown(text: str) -> str:
     """Return a complete text as a terminal shows it, with the last state of progress bars.
 
-    Carriage returns, backspaces and cursor movements are applied. A task's stored output then
-    shows a tqdm bar once, instead of each of its updates.
+    Carriage returns and backspaces are applied, and in a text that has them, also moves of the
+    cursor up and down. A task's stored output then shows a tqdm bar once, instead of each of
+    its updates.
     """
     if "\r" not in text and "\b" not in text:
         return text

@@ -258,10 +258,10 @@ def own_frames(frame: FrameType | None) -> Iterator[FrameType]:
 def call_in_fork(run: Callable[[], object]) -> bool:
     """Call a function in a fork, whose memory is then freed; return whether it has succeeded.
 
-    If the system refuses another process, this one calls the function.
-
     The function can thus examine large data without leaving allocations or other side effects
     in this process. The call waits for the fork, and fails if `run` raises or the fork dies.
+
+    If the system refuses another process, this one calls the function.
     """
     try:
         pid = _fork_quietly()

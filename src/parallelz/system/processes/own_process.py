@@ -13,10 +13,11 @@ from pathlib import Path
 def lower_priority(niceness: int) -> None:
     """Make this process yield to others on a busy host.
 
-    On Windows it stays as it is, because a lower class gets hardly any time on busy cores.
+    Background services such as the dashboard call it, so that they take little CPU time from
+    tasks. `niceness` is the amount for `os.nice`.
 
-    Background services such as the dashboard call it, so that they take no CPU time from tasks.
-    `niceness` is the amount for `os.nice`.
+    On Windows the priority stays as it is, because a lower class gets hardly any time on busy
+    cores.
     """
     if sys.platform != "win32":
         with contextlib.suppress(OSError):
