@@ -112,7 +112,7 @@ if sys.platform == "win32":
     def new_unix_socket() -> socket.socket:
         """Raise OSError, because Python has no Unix domain sockets on Windows.
 
-        Callers check `HAS_UNIX_SOCKETS` first, and use TCP instead.
+        `HAS_UNIX_SOCKETS` is False there, and clusters use TCP instead.
         """
         raise _unsupported()
 

@@ -38,7 +38,7 @@ class NetworkOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     port: Annotated[
         int,
         Option(
-            "port for connections from other hosts",
+            "listen on this port for connections from other hosts",
             to_port,
             default_means="any free port",
             keyword="controller_port",
@@ -49,7 +49,8 @@ class NetworkOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     location: Annotated[
         str,
         Option(
-            "address at which other hosts reach this one, if it cannot find that out itself",
+            "tell other hosts to reach this one at this address; set it if they cannot"
+            " connect otherwise",
             default_means="all addresses of its network interfaces",
             keyword="controller_location",
             flags=("--location",),

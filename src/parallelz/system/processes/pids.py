@@ -133,7 +133,8 @@ def wait_for_end(pid: int, started: str) -> None:
     """Wait until a process has exited; unlike psutil, not until its parent has noticed.
 
     This also works for a process that is not a child of this one. `started` is its start time
-    from `process_started`, which tells it from a later process with the same pid.
+    from `process_started`. On systems without pidfds, that tells it from a later process with
+    the same pid.
     """
     try:
         if sys.platform == "win32":

@@ -34,8 +34,8 @@ if sys.platform == "linux":
     def resident_bytes(pid: int) -> int:
         """Return the bytes of RAM that a process uses, with shared memory but no mapped files.
 
-        This is the figure that is compared with an engine's memory limit. It is 0 if it cannot
-        be read.
+        This is the figure that counts towards an engine's memory limit. It is 0 if it cannot be
+        read.
         """
         sizes = _sizes_of(pid)
         return sizes.get(b"RssAnon", sizes.get(b"VmRSS", 0)) + sizes.get(b"RssShmem", 0)
@@ -59,7 +59,7 @@ elif sys.platform == "darwin":
     def resident_bytes(pid: int) -> int:
         """Return the bytes of memory that a process uses on macOS; 0 if that cannot be read.
 
-        This is the figure that is compared with an engine's memory limit. It is the "footprint"
+        This is the figure that counts towards an engine's memory limit. It is the "footprint"
         that Activity Monitor shows, which psutil lacks.
         """
         try:
@@ -84,7 +84,7 @@ else:
     def resident_bytes(pid: int) -> int:
         """Return the bytes of RAM that a process uses, as psutil estimates them; 0 if unknown.
 
-        This is the figure that is compared with an engine's memory limit, on systems other than
+        This is the figure that counts towards an engine's memory limit, on systems other than
         Linux and macOS.
         """
         return _bytes_by_psutil(pid)
@@ -141,7 +141,7 @@ def own_pages() -> Pages:
 
 
 def reset_peak() -> None:
-    """Reset the kernel's record of this process's peak memory; only Linux has one.
+    """Reset the kernel's record of this process's peak memory; this works only on Linux.
 
     An engine calls this before a task, so that the peak of an earlier task is not reported for
     this one.

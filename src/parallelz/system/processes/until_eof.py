@@ -27,10 +27,10 @@ exit $code
 
 
 def until_eof(command: Sequence[str]) -> list[str]:
-    """Wrap a command line so that the command is killed when its standard input closes.
+    """Wrap a command line so that the command is killed when the wrapper's input closes.
 
-    That input is a pipe from the parent, which closes even if the parent is killed. So a helper
-    such as an ssh tunnel never stays behind.
+    That input is a pipe from the parent, which closes even if the parent is killed. This way, a
+    helper such as an ssh tunnel does not stay behind.
 
     The wrapper exits with the command's exit code.
     """

@@ -13,8 +13,8 @@ _calls: dict[str, dict[str, Callable[[], object]]] = {}  # by module, and by the
 class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
     """An import hook that runs the callbacks of `call_after_import` once a module is loaded.
 
-    It sits first in `sys.meta_path`, and leaves the search itself to the other finders. So
-    parallelz can adapt a library such as joblib without importing it.
+    It is put at the front of `sys.meta_path`, and leaves the search itself to the other
+    finders. This way, parallelz can adapt a library such as joblib without importing it.
     """
 
     def find_spec(

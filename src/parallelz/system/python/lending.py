@@ -26,7 +26,7 @@ class Lender(Protocol):
 
     @property
     def has_waiting_task(self) -> bool:
-        """Whether the calling thread is running a task of this engine.
+        """Whether the calling thread is running a task that can lend this engine.
 
         If so, a wait for results in this thread lends the engine to other tasks instead of
         blocking it, which prevents a deadlock.
@@ -65,7 +65,7 @@ running_methods: list[str] = []
 
 
 def is_on_engine() -> bool:
-    """Return whether this process is an engine, so that its callers are tasks.
+    """Return whether this process runs tasks, as an engine or as a map's forked worker.
 
     Library code checks this where it must act differently inside a task than in the user's
     program, for example to lend the engine to other tasks while it waits for results.

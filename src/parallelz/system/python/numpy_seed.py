@@ -16,7 +16,7 @@ def is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
 
 
 def renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
-    """Reseed numpy's global generator randomly, so that `is_seeded` returns False.
+    """Reseed numpy's global generator randomly; from numpy 1.24, `is_seeded` is then False.
 
     `numpy_random` is the module `numpy.random`. Without this, all forked workers would inherit
     one state, and draw the same random numbers.

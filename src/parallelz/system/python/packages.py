@@ -41,8 +41,8 @@ def _packages_in(folder: str) -> Iterator[tuple[str, str]]:
     """Yield the names and versions of the packages in a folder of `sys.path`.
 
     They are read from the names of the metadata folders, which is much faster than
-    `importlib.metadata`. In a folder from ``PYTHONPATH``, each module is also yielded, with the
-    folder's path as its version.
+    `importlib.metadata`. In an absolute folder from ``PYTHONPATH``, each module is also
+    yielded, with the folder's path as its version.
     """
     entries = os.listdir(folder)
     for entry in entries:
