@@ -239,10 +239,10 @@ class Cache:
 
 
 def auxiliary_key(*parts: bytes) -> bytes:
-    """Return a cache key for bookkeeping data, which is not counted among the results.
+    """Return a cache key for a record that is not counted among the results.
 
-    An example is a note about the files that a cached call has used. The key is the digest of
-    `parts`, with an ending that marks it as such data.
+    An example is the mark that a file is an output of the cached function. The key is the
+    digest of `parts`, with an ending that marks it as such a record.
     """
     return digest_of(parts)[: -len(AUXILIARY)] + AUXILIARY
 

@@ -114,16 +114,17 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class TableRows:
-    """Converts a batch of history records into the rows to write, grouped by table.
+    """Converts some history records into the rows to write, grouped by table.
 
-    A task that is submitted and ends within the batch gets one row, which is written only once.
+    A task that is submitted and ends within these records gets one row, which is written only
+    once.
 
     Attributes
     ----------
     tasks
         Rows by task id, in order of submission. They have `COLUMNS`.
     ends
-        `END_COLUMNS` by task id, for tasks that were submitted in an earlier batch.
+        `END_COLUMNS` by task id, for tasks that were submitted in earlier records.
     engines, functions
         Rows by their keys, with the columns of these tables.
     absent

@@ -216,8 +216,8 @@ def paths() -> Iterator[Path]:
 def check_free(name: str, parent: Path) -> None:
     """Raise FileExistsError if the folder `parent` has a map that is saved as `name`.
 
-    So ``save_as=`` never overwrites earlier results. The message says how to complete or delete
-    the existing map.
+    This way, ``save_as=`` never overwrites earlier results. The message says how to complete or
+    delete the existing map.
     """
     if os.path.lexists(path_of(name, parent)):
         raise FileExistsError(

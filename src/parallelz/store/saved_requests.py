@@ -273,8 +273,8 @@ def _entry_of_end(key: bytes, location: Location, end: bytes) -> Entry:
 class Range(NamedTuple):
     """A range of bytes in a log file of a saved map, which a client asks for with `Read`.
 
-    So the client can fetch single calls or results, or pieces of large ones, from another host
-    without copying whole files.
+    This way, the client can fetch single calls or results, or pieces of large ones, from
+    another host without copying whole files.
     """
 
     file: _LogName
@@ -328,8 +328,8 @@ class Verify(_ShelfRequest[list[bool]]):
 def _unless_unreadable() -> contextlib.suppress:
     """Return a context manager that ignores FileNotFoundError and PermissionError.
 
-    So a request skips a saved map's log file that was deleted meanwhile, or that another user
-    could have written, and treats its content as missing.
+    This way, a request skips a saved map's log file that was deleted meanwhile, or that another
+    user could have written, and treats its content as missing.
     """
     return contextlib.suppress(FileNotFoundError, PermissionError)
 

@@ -70,8 +70,8 @@ def fill_standard_streams() -> None:
 def never_block(pipe: int) -> None:
     """Make a write to a full pipe fail instead of waiting.
 
-    So a reader that is stuck, such as an SSH connection, cannot make the writer hang. `pipe` is
-    the descriptor. On Windows before Python 3.12, this raises OSError.
+    This way, a reader that is stuck, such as an SSH connection, cannot make the writer hang.
+    `pipe` is the descriptor. On Windows before Python 3.12, this raises OSError.
     """
     if sys.platform == "win32" and sys.version_info < (3, 12):
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))

@@ -223,8 +223,9 @@ class ItemFiles:
 def _write(fd: int, start: int, frames: Sequence[Buffer], *, syncs: bool) -> None:
     """Write the buffers `frames` to the file `fd` from the offset `start` on, and close it.
 
-    They are large arguments or results for the history. Those in shared memory are copied from
-    file to file, which avoids the cost of mapping them. With `syncs`, wait for the disk.
+    They are large arguments or results for the history. Those that lie in a `MappedFile` are
+    copied from file to file, which avoids the cost of mapping them. With `syncs`, wait for the
+    disk.
     """
     with open(fd, "wb") as file, copying_to(fd) as copy:
         file.seek(start)

@@ -58,8 +58,8 @@ class SqlitePruning(Pruning):
     def size(self, tables: Tables) -> int:
         """Return how many bytes the history uses, to compare them with its size limit.
 
-        That includes the large items in files beside the database. Free pages do not count, nor
-        do the records that still wait in the journal.
+        That includes the large items in files beside the database, even those that have no row
+        yet. Free pages do not count, nor does the table `journal`, in which new records wait.
         """
         pages = tables.number("PRAGMA page_count") - tables.number("PRAGMA freelist_count")
         journal_bytes = tables.number("SELECT sum(length(data)) FROM journal")

@@ -534,10 +534,11 @@ def _place_of(path: Path) -> tuple[int, int]:
 
 
 def _unused(path: Path, kind: str) -> Path:
-    """Return an unused path beside `path`, for a database that is moved aside.
+    """Return an unused path beside `path`, to move a database or its item files aside.
 
-    `kind` says why it is moved, and the time follows, as in
-    ``tasks.db.damaged-20260102T030405Z``. So no file that was moved earlier is overwritten.
+    `kind` says why they are moved, and the time follows, as in
+    ``tasks.db.damaged-20260102T030405Z``. This way, a database that was moved earlier is not
+    overwritten.
     """
     name = first = f"{path.name}.{kind}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     count = 1

@@ -81,8 +81,9 @@ def has_hole(fd: int, start: int, end: int) -> bool:
 def reserve(fd: int, offset: int, nbytes: int) -> None:
     """Allocate the space for `nbytes` of a file from `offset` on, before they are written.
 
-    So other writers cannot take that space, and a full file system raises OSError at once
-    instead of halfway through the data. Do nothing on a system that cannot allocate ahead.
+    This way, other writers cannot take that space, and a full file system raises OSError at
+    once instead of halfway through the data. It has an effect only on Linux, on file systems
+    that can allocate ahead.
     """
     if sys.platform == "linux":
         try:
