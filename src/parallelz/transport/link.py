@@ -142,7 +142,7 @@ class LinkEnd(ABC, Generic[M]):
 
     @property
     def acknowledged_count(self) -> int:
-        """How many envelopes (batches of messages) the controller has acknowledged in all.
+        """How many envelopes (groups of messages) the controller has acknowledged in all.
 
         Those never have to be sent again, so an engine may forget the results in them. Unlike
         the numbers of envelopes, this count continues when the controller is replaced.

@@ -145,7 +145,7 @@ class PeerLink(LinkEnd[M]):
 class PeerPoller:
     """Lets a thread sleep until a link to the controller, a waker or a descriptor is ready.
 
-    A link gets another socket when it reconnects, which a plain poller would miss. This one
+    A link may get another socket when it reconnects, which a plain poller would miss. This one
     follows such changes, and handles both Unix sockets and ZeroMQ.
     """
 
@@ -198,8 +198,8 @@ class PeerPoller:
     def _follow(self, link: PeerLink[Any], known: Sequence[object]) -> None:
         """Register a link's current sockets with the poller, in place of those in `known`.
 
-        A link closes its socket when the connection breaks, and opens another. Without this,
-        the poller would never see its messages again.
+        A link closes its Unix socket when the connection breaks, and opens another. Without
+        this, the poller would never see its messages again.
         """
         for pollable in known:
             if self._sources.get(pollable) is link:  # otherwise another link has its number now

@@ -188,8 +188,8 @@ def remove_runtime_dir(runtime_dir: Path) -> None:
 def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> None:
     """Write a cluster's connection files for clients, engines and the controller.
 
-    Each process reads the file of its role in `profile_dir` to get the addresses and keys. The
-    files are written atomically, and only this user can read them.
+    They read the file of their role in `profile_dir` to get the addresses and keys. The files
+    are written atomically, and only this user can read them.
     """
     contents: dict[settings.ConnectionRole, bytes] = {
         "client": cluster.infos["client"].encode(),
@@ -211,7 +211,8 @@ def write_private(path: Path, content: bytes, *, may_replace: bool = True) -> No
     Raises
     ------
     FileExistsError
-        If the file exists and `may_replace` is False. This also holds between hosts.
+        If the file exists and `may_replace` is False. This also holds between hosts, but only
+        if the file system has hard links.
     OSError
         If this fails, for example because the disk is full. The error names the file.
     """

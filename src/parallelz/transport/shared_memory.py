@@ -263,7 +263,8 @@ def _locked(path: Path, *, is_file: bool = False) -> Iterator[bool]:
     """Try to lock a directory or file for the block; yield whether that succeeded.
 
     Processes hold a lock on the shared memory that they own or read, and lose it when they die.
-    So success means that nobody uses `path`, and it may be deleted. This never waits.
+    So the cleanup can tell that a directory has no living owner, or a file no reader. This
+    never waits.
     """
     try:
         fd = os.open(path, os.O_RDONLY) if is_file else open_directory(path)

@@ -56,8 +56,8 @@ def new_socket(kind: int) -> zmq.Socket[bytes]:
 def term_unused_context() -> None:
     """End the background threads of libzmq if this process has no open ZeroMQ socket.
 
-    So the user's program is not left with those threads after its last client has closed. The
-    next socket starts them again.
+    This way the user's program is not left with those threads after its last client has closed.
+    The next socket starts them again.
     """
     with _context_locks.setdefault(pid := os.getpid(), threading.RLock()):
         sockets = getattr(_contexts.get(pid), "_sockets", None)  # pyzmq has no public list
@@ -116,8 +116,8 @@ def process_secret() -> str:
 def host_id() -> str:
     """Return an id of this host, by which processes tell whether they run on the same one.
 
-    Processes have the same id if they share a kernel and its process ids. Only then do they use
-    the controller's socket file and shared memory instead of TCP.
+    Processes have the same id if they share a kernel and its process ids. A peer with the
+    controller's id can use its socket file and shared memory instead of TCP.
     """
     return kernel_id()
 
@@ -125,7 +125,7 @@ def host_id() -> str:
 def is_this_host(other_id: str) -> bool:
     """Return whether `other_id`, a `host_id` that was read from a file, means this host.
 
-    A peer uses the controller's socket file instead of TCP only if so. The formats of earlier
+    By this, a peer chooses between the controller's socket file and TCP. The formats of earlier
     releases, which began with the host name, are accepted too.
     """
     # In earlier releases, it began with the host name, or was only that.

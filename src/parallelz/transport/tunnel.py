@@ -266,8 +266,8 @@ def through_url(info: ConnectionInfo, url: str) -> ConnectionInfo:
     """Return a copy of `info` whose only address is `url`, the local end of a tunnel.
 
     A peer that connects with it reaches the remote controller through that tunnel. Shared
-    memory is turned off. The keys are dropped if the tunnel ends at the controller's socket
-    file, which uses none.
+    memory is turned off. The keys are dropped if the controller has no address for other hosts,
+    because its socket file uses none.
     """
     made = msgspec.structs.replace(info, ipc_url="", tcp_urls=[url], shared_memory="")
     if info.tcp_urls:
@@ -313,8 +313,8 @@ class KeptCommand:
     def keep_alive(self, backoff: Backoff, on_end: Callable[[], object] = lambda: None) -> None:
         """Start a thread that restarts the helper process whenever it exits, until `close`.
 
-        So a tunnel comes back after a network failure. `on_end` is called at each exit, for
-        example to warn the user, and `backoff` gives the pause before the restart.
+        This way a tunnel comes back after a network failure. `on_end` is called at each exit,
+        for example to warn the user, and `backoff` gives the pause before the restart.
         """
         self._thread = threading.Thread(
             target=self._restart, args=(backoff, on_end), name="keeps up a tunnel", daemon=True

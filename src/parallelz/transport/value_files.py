@@ -66,8 +66,8 @@ _TIERS = ("memory", "disk")
 class _Vanished(Gone):
     """Stands in for a large value whose file is missing or cut short; reading it raises.
 
-    It keeps the value's `key`. So the engine can report the lost copy and have the task run
-    again, instead of letting it fail.
+    It keeps the value's `key`, so that the engine can report the lost copy and have the task
+    run again, instead of letting it fail.
     """
 
     def __init__(self, key: str) -> None:
@@ -101,7 +101,7 @@ class PartialFile:
         """Allocate `nbytes` for the file in advance; raise OSError if there is no room.
 
         A full file system is then noticed before any data is written, and other writers do not
-        count on the same space.
+        count on the same space. Where the system cannot allocate ahead, this does nothing.
         """
         for offset in range(0, nbytes, RESERVED_BYTES):
             reserve(self.fd, offset, min(RESERVED_BYTES, nbytes - offset))
@@ -109,8 +109,8 @@ class PartialFile:
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write all of `data` into the unfinished file of a large value, at byte `offset`.
 
-        So a value can be stored buffer by buffer, or piece by piece as it is downloaded. Raise
-        OSError if there is no room, although it was reserved.
+        This way a value can be stored buffer by buffer, or piece by piece as it is downloaded.
+        Raise OSError if there is no room, although it was reserved.
         """
         view = memoryview(data).cast("B")
         while view:
@@ -383,7 +383,11 @@ class ValueFiles:
         return sizes
 
     def destroy(self) -> None:
-        """Delete all large values of the cluster on this host, in memory and on disk."""
+        """Delete all large values of the cluster on this host, in memory and on disk.
+
+        This is the cleanup when the host's *depot*, the process that serves these values, ends
+        for good. The files would otherwise outlive it and keep their space.
+        """
         _destroy(self.directory)
         if is_usable(self._disk):  # the link to it may have been removed
             _destroy(self._disk)

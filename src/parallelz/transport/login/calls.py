@@ -38,8 +38,9 @@ class Reply(msgspec.Struct):
     def of_error(cls, error: Exception) -> Reply:
         """Return a reply that carries an exception back to the caller on the other host.
 
-        An expected error, such as an OSError, keeps its class and text. Any other looks like a
-        bug, so it becomes a ClusterError with the traceback as its text.
+        An expected error of a built-in or parallelz class, such as OSError, keeps its class and
+        text. Any other looks like a bug, so it becomes a ClusterError with the traceback as its
+        text.
         """
         kind = type(error)
         is_known = kind.__module__.partition(".")[0] in ("builtins", "parallelz")
