@@ -599,8 +599,8 @@ def arguments_in(
     """Yield each argument of a call, and the items of short lists, tuples and dicts.
 
     The client searches these for values that need special care, such as large data to send only
-    once, or random generators to warn about. For a chunk of a map, the arguments of all its
-    items are yielded.
+    once, or random generators to warn about. For a chunk of a map, the arguments of its items
+    are yielded if they come in lists or tuples.
 
     Parameters
     ----------

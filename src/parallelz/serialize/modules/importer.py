@@ -76,7 +76,7 @@ class Importable:
         self.settings.inherit(settings)
 
     def source_of(self, name: str) -> Source | None:
-        """Return the source of a module as the client has it; None if it uses a local file.
+        """Return the source of a module as the client has it; None if that is unknown here.
 
         That source was shipped with a task, or inherited by a fork. The file on this host may
         differ, so the cache must consult this to know which code a task has run.
@@ -241,8 +241,9 @@ _finder = _Finder()
 class _Loader(SourceFileLoader):
     """An import loader that runs the source that a client has sent for a module.
 
-    An engine uses it if it lacks the module's file, or has another version. The module keeps
-    the client's path, so its data files are looked for in that directory.
+    An engine uses it if it lacks the module's file, or has another version. Unless it was
+    uploaded, the module keeps the client's path, so its data files are looked for in that
+    directory.
     """
 
     def __init__(self, name: str, path: str, text: str | None) -> None:

@@ -183,9 +183,9 @@ class InjectedGlobals:
     def set_by_users(self) -> dict[str, object]:
         """Return the globals that users have set on this engine, as by `push`, by name.
 
-        Those that came with functions, and the names of Python and IPython, are left out. No
-        function would bring the others again, so they may be lost if the engine is replaced, as
-        for a memory leak.
+        No function would bring them again, so they may be lost if the engine is replaced, as
+        for a memory leak. Those that came with functions, and the names of Python and IPython,
+        are left out.
         """
         own = {name: each.value for name, each in self.bindings().items() if each.is_set}
         own |= self._shadowed
@@ -437,7 +437,8 @@ class InjectedGlobals:
         """Replace a global with its version from a reloaded module, even if the user set it.
 
         After the user has reloaded a module, the engine's variables would otherwise still refer
-        to its old functions and classes. The global keeps its origin.
+        to its old functions and classes. A global that came with a function still counts as
+        such.
         """
         if self._injected.get(name, MISSING) is self.namespace.get(name):
             self._injected[name] = value

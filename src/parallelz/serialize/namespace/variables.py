@@ -62,9 +62,9 @@ def plain(values: Mapping[str, object]) -> dict[str, object]:
 def can_change(value: object) -> bool:
     """Return whether tasks can be expected to change a value in place, like a dict or list.
 
-    Such a global is sent with a version, so that all functions on an engine share one copy of
-    it. Values that are hashed by content, such as strings and dates, do not count. Nor do
-    cached functions, or arrays, which are read-only on engines.
+    Such a global is usually sent with a version, so that all functions on an engine share one
+    copy of it. Values that are hashed by content, such as strings and dates, do not count. Nor
+    do cached functions, or arrays, which are read-only on engines.
     """
     kind = type(value)
     is_by_identity = kind.__hash__ in (None, object.__hash__)
@@ -182,8 +182,8 @@ class SentVariables:
         `values` has the mutable objects of each value. Both dicts are keyed by the ids of the
         values.
 
-        The client sends those globals again along with `values`, so that the objects which they
-        share in the program are shared on engines, too.
+        The client sends those globals again along with `values`, unless they are large, so that
+        the objects which they share in the program are shared on engines, too.
         """
         others = dict(self._sent) if values else {}
         found = {key: others.pop(key) for key in values if key in others}

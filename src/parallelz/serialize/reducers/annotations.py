@@ -30,7 +30,7 @@ _VALUE, _FORWARDREF, _STRING = 1, 3, 4  # of `annotationlib.Format`
 
 
 def evaluated(owner: FunctionType | type) -> Mapping[str, object]:
-    """Return the annotations of a function or class, without any fallback for errors.
+    """Return the annotations of a function or class, if Python can evaluate them.
 
     This is the quick way to read them, for checking whether code has changed since it was
     pickled. Python 3.14 evaluates them on demand, which may fail, as for an undefined name.

@@ -60,6 +60,9 @@ def reduce_bare_array(array: Array) -> tuple[object, ...]:
 
     This is for a *bare* array: one that stands alone, or only in lists, tuples and dicts.
     Because it is read-only, all its readers can share the same memory.
+
+    Some arrays are unpickled as writable nevertheless, such as one of Python objects, which is
+    pickled as usual. `with_fixed_arrays` makes these read-only afterwards.
     """
     return reduce_inner_array(array, is_bare=True)
 
@@ -203,7 +206,7 @@ def _names_of_types() -> dict[int, str]:
 
 @functools.cache
 def number_types() -> frozenset[type]:
-    """Return numpy's scalar types, such as `float64`. numpy must already be imported.
+    """Return numpy's types of numbers, such as `float64`. numpy must already be imported.
 
     Their objects are immutable and contain nothing, so code that searches a value for arrays or
     mutable parts can skip them, like Python's own numbers.
@@ -260,7 +263,8 @@ def _imported_array_type() -> Array:
 def is_left_alone(view: memoryview) -> bool:
     """Return whether the user's code cannot change this memory any more.
 
-    This is true if it was never writable, or if only this view still refers to its array.
+    This is true if only this view still refers to its array, or if the memory belongs to a
+    read-only object that is no array, such as `bytes`.
 
     Otherwise an engine must copy the memory of a result, because the next task may change it
     before it is sent.

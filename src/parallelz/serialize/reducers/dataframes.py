@@ -40,8 +40,9 @@ def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
 def reduce_table(data: Pandas) -> object:
     """Return a reduce value for pickle that rebuilds a DataFrame or Series.
 
-    A table that is one block of numbers is sent as that array and its axes, because pandas' own
-    pickle of a small table takes as long as a typical task. Any other table uses pandas' own.
+    A table that is one block of numbers is usually sent as that array and its axes, because
+    pandas' own pickle of a small table takes as long as a typical task. Any other table uses
+    pandas' own.
     """
     return _simplest(data) or data.__reduce_ex__(5)
 
@@ -50,8 +51,8 @@ def is_plain_table(data: Pandas) -> bool:
     """Return whether this is a DataFrame or Series that holds only numbers, times and texts.
 
     pandas copies such a table as completely as pickle would, and faster. So a worker can use
-    `copy_of_table` to give each task its own. Tables with `attrs`, or in shared or mapped
-    memory, do not count.
+    `copy_of_table` to give each task its own. Some tables do not count, such as those with
+    `attrs`, or in shared or mapped memory.
     """
     pandas: Any = sys.modules.get("pandas")
     if type(data) not in (getattr(pandas, "DataFrame", None), getattr(pandas, "Series", None)):

@@ -42,7 +42,7 @@ def copied() -> Iterator[None]:
 
 
 def reduce_mapped(array: Array) -> tuple[object, ...]:
-    """Return a reduce value for a `numpy.memmap`, by its file name if it is writable.
+    """Return a reduce value for a `numpy.memmap`, by name if it may write to its file.
 
     The receiver then maps the same file, because a task's writes to a copy would be lost
     silently. Any other memmap is pickled like a plain array, as is every one within a `copied`

@@ -65,8 +65,9 @@ warners: list[Callable[[str], object]] = []
 def _kinds(_module_count: int) -> tuple[type, ...]:
     """Return the imported classes of files, locks, sockets and other system resources.
 
-    Objects of these classes cannot be copied to another process, so pickling must recognize
-    them. The result is cached, and `_module_count` only makes the cache miss after an import.
+    Objects of most of these classes cannot be copied to another process, so pickling must
+    recognize them. The result is cached, and `_module_count` only makes the cache miss after an
+    import.
     """
     found = (getattr(sys.modules.get(k), name, None) for k in _HANDLES for name in _HANDLES[k])
     return tuple(kind for kind in found if isinstance(kind, type))
@@ -77,7 +78,7 @@ def home_of_handles(kind: type) -> str:
 
     For a subclass, that is the module of its base. Return "" for any other class.
 
-    Objects of such classes cannot simply be copied. The module, such as
+    Objects of most such classes cannot simply be copied. The module, such as
     "multiprocessing.connection", decides whether and how a receiver can attach to the original.
     """
     kinds = _kinds(len(sys.modules))

@@ -212,8 +212,8 @@ def by_name(obj: object) -> tuple[object, ...] | None:
     """Return a reduce value that imports a bound method or a global random generator.
 
     An example is ``random.gauss``, a method of a hidden generator. pickle would copy that
-    generator, and all engines would draw equal numbers. Return None if no module exports the
-    object.
+    generator, and all engines would draw equal numbers. Return None if the object's module does
+    not export it, or if it needs no such help, like ``math.sqrt``.
     """
     if isinstance(obj, MethodType | BuiltinFunctionType):
         owner = obj.__self__

@@ -35,8 +35,8 @@ class LeftBehind:
     """A placeholder for a client, a view or one of their methods in an object that was sent.
 
     These cannot be pickled. With the placeholder, an object that holds one can still be sent,
-    as in ``self.view.map(self.simulate, seeds)``. Any use of it raises an AttributeError that
-    explains this.
+    as in ``self.view.map(self.simulate, seeds)``. Calling it, indexing it or reading an
+    attribute raises an AttributeError that explains this.
     """
 
     def __init__(self, name: str) -> None:
