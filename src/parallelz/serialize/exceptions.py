@@ -290,9 +290,9 @@ def _can_be_sent(value: object) -> bool:
 def _state_by_name(error: ErrorInfo) -> ExceptionState | None:
     """Guess the class and arguments of a remote error from its name and message alone.
 
-    So ``except ValueError`` works on the client even if the error's pickle is missing or cannot
-    be loaded. Return None unless the class is built in or one of parallelz, and needs only a
-    message.
+    This way, ``except ValueError`` works on the client even if the error's pickle is missing or
+    cannot be loaded. Return None unless the class is built in or one of parallelz, and needs
+    only a message.
     """
     classes: Mapping[str, object] = {**vars(builtins), **vars(errors)}
     found = classes.get(error.ename)

@@ -275,7 +275,7 @@ def _inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or m
 
     These are the objects that are shipped with it, the code in its annotations, and the values
     in an enumeration's members. A change to any of them makes its pickle stale. Return [] for
-    code that the receiver imports or has inherited by a fork.
+    code that the receiver imports, and for inherited code whose data need not be searched.
     """
     if inherited.needs_no_reading(code):
         return []

@@ -71,8 +71,8 @@ def sent_with(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or
     """Return the objects that are shipped with code; none if the receiver imports it.
 
     For a function, these are its defaults, attributes, closure values and the globals that it
-    reads. For a class, they are its bases and attributes. Following them finds all that is
-    pickled with a task.
+    reads. For a class, they are its bases and attributes. Following them finds the helpers and
+    data that are pickled with a task.
     """
     if issubclass(type(code), ModuleType) or is_annotate(code) or not is_sent_by_value(code):
         return []
@@ -92,7 +92,7 @@ def helpers_of(code: object) -> list[object]:
 
     Return [] unless `code` is itself one of the user's functions.
 
-    So a search for the code that may change a variable follows calls through the user's
+    This way, a search for the code that may change a variable follows calls through the user's
     modules, but stays out of libraries.
     """
     if type(code) is not FunctionType or not is_own(code.__globals__.get("__name__")):

@@ -155,7 +155,8 @@ def without_unused_methods(functions: Collection[FunctionType]) -> list[Function
     """Leave out the methods that no code calls by name, which only came with their class.
 
     Engines reset a class if a function that may have changed it is redefined. A method that
-    never runs must not cause that. Functions that are no methods are all kept.
+    never runs must not cause that. Special methods, such as ``__init__``, are left out, too.
+    Functions that are no methods are all kept.
     """
     words = {word for f in functions for word in facts_of(f.__code__).words if word[:2] != "__"}
     return [

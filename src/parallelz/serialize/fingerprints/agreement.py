@@ -207,9 +207,9 @@ def _attributes(own: dict[str, object], methods: Mapping[str, object]) -> dict[s
 
     `own` is the object's ``__dict__``, and `methods` are searched for assignments.
 
-    So an attribute that a method fills later, such as a loaded table, is among the data that
-    client and engine compare for a cached function. A label is like ``<attribute table>``. A
-    `cached_property` gives a `Property`.
+    This way, an attribute that a method fills later, such as a loaded table, is among the data
+    that client and engine compare for a cached function. A label is like ``<attribute table>``.
+    A `cached_property` gives a `Property`.
     """
     found: dict[str, object] = {}
     for name, method in methods.items():

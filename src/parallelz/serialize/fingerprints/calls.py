@@ -182,8 +182,8 @@ class CallKeys:
         `found` is the fingerprint of the function or of code in its arguments, and `digest` is
         its hash. Pickling misses the variables that only strings name, and subclasses, so
         `shipped` sends them. `code_states` gets the digest for each of the script's functions
-        and classes, so that a result whose task has loaded one is reused only while that is
-        unchanged.
+        and classes in `found`, so that a result whose task has loaded one is reused only while
+        that is unchanged.
         """
         self._shipped_names |= found.quoted_names
         self._shipped_classes |= {id(each): each for each in found.subclasses}
@@ -404,8 +404,8 @@ def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
 def add_digests(digests: dict[str, bytes], more: Mapping[str, bytes]) -> None:
     """Mix each digest in `more` into the one with the same label in `digests`, in place.
 
-    So several changes, such as those to the variables of one module, give a single digest for
-    the cache, which differs if any of them does. A missing label is added.
+    This way, several changes, such as those to the variables of one module, give a single
+    digest for the cache, which differs if any of them does. A missing label is added.
     """
     for label, digest in more.items():
         digests[label] = digest_of([digests.get(label, b""), digest])

@@ -40,8 +40,8 @@ class EngineVersions:
     def parts_of(self, found: Fingerprint) -> dict[str, bytes]:
         """Return a fingerprint's digests, plus one per package that differs on the engines.
 
-        The cache key is made of these digests, which are named by labels. So a result that
-        engines computed with another version of numpy is kept apart. The packages are also
+        The cache key is made of these digests, which are named by labels. This way, a result
+        that engines computed with another version of numpy is kept apart. The packages are also
         noted for `check`.
         """
         self._used |= found.packages

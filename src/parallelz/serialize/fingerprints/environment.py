@@ -165,7 +165,8 @@ def differs_from_ours(distribution: str, version: str) -> bool:
     """Return whether this program has another version of a distribution, or lacks it.
 
     `version` is the one that engines have of that installed package. If the two differ, the
-    user is warned, and the engines' version enters the cache keys.
+    engines' version enters the cache keys. The client also uses this to warn of different
+    versions.
     """
     return canonical_name(our_version(distribution)) != canonical_name(version)
 

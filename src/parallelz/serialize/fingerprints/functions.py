@@ -529,9 +529,9 @@ class Fingerprint:
     ) -> None:
         """Add the modules that a function imports when it runs.
 
-        So editing or upgrading one changes the cache key. `label` names the function in errors.
-        `module` is the function's own module, or None for the script; with a module, only the
-        user's modules are added here.
+        This way, editing or upgrading one changes the cache key. `label` names the function in
+        errors. `module` is the function's own module, or None for the script; with a module,
+        only the user's modules are added here.
         """
         code = function.__code__
         names, members = facts_of(code).imports, facts_of(code).members
@@ -577,8 +577,8 @@ class Fingerprint:
         """Add those attributes and submodules of a module whose names occur in the code.
 
         After ``import config``, a function that reads ``config.N`` then gets another cache key
-        when that value changes. All variables count if the module is sent by value, or if the
-        code uses something like `getattr`.
+        when that value changes. Variables that the code does not name count, too, if the module
+        is sent by value, or if the code uses something like `getattr`.
         """
         name, names = module.__name__, vars(module)
         is_copied = goes_by_value(name) or module.__spec__ is None
@@ -608,11 +608,11 @@ class Fingerprint:
                 self._use_module(each, sys.modules.get(each))
 
     def _add_data(self, module: ModuleType) -> None:
-        """Add all variables of a module, for code that computes the names that it reads.
+        """Add the variables of a module, for code that computes the names that it reads.
 
-        With ``getattr(config, name)`` or `eval`, any of them may affect the result, so all
+        With ``getattr(config, name)`` or `eval`, any of them may affect the result, so they
         enter the cache key. Functions, classes and modules are left out, because the source
-        covers them.
+        covers them. So are names that begin with two underscores.
         """
         names = vars(module)
         for name in sorted(names):
@@ -622,8 +622,8 @@ class Fingerprint:
     def _add_module(self, name: str) -> None:
         """Add a user's module by its source and its imports, or a package by its version.
 
-        So an edit or an upgrade changes the function's cache key. The parent packages of `name`
-        are added, too, and no module is added twice.
+        This way, an edit or an upgrade changes the function's cache key. The parent packages of
+        `name` are added, too, and no module is added twice.
         """
         waiting = [name]
         for each in waiting:  # it grows meanwhile
@@ -647,8 +647,8 @@ class Fingerprint:
     def _add_package(self, name: str) -> None:
         """Add the versions of an installed package and of all that it requires.
 
-        So the cache does not reuse a result after an upgrade. `name` is a top-level package.
-        parallelz itself is left out, because its releases promise the same results.
+        This way, the cache does not reuse a result after an upgrade. `name` is a top-level
+        package. parallelz itself is left out, because its releases promise the same results.
         """
         if name == "parallelz":  # its releases promise the same results
             return
@@ -716,8 +716,8 @@ class Fingerprint:
     def _add_type_parameters(self) -> None:
         """Add the bounds and defaults of type parameters, if any code can read them.
 
-        So changing ``T: int`` to ``T: float`` changes the cache key only for code that uses an
-        attribute like ``__bound__``. Other results cannot depend on it.
+        This way, changing ``T: int`` to ``T: float`` changes the cache key only for code that
+        uses an attribute like ``__bound__``.
         """
         if self._is_former or self.words.isdisjoint(LIMITS):
             return

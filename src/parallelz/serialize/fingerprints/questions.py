@@ -64,8 +64,9 @@ class Answers:
         """Return the files, folders and patterns that strings and paths name.
 
         `texts` and `paths` are the strings and path objects in a cached function or its
-        arguments. Those that exist on this host count as inputs, so a change to them
-        invalidates the result. Each entry is the kind of input and its name.
+        arguments. Those that exist on this host usually count as inputs, so a change to them
+        invalidates the result. Files of the system or of installed packages do not, nor does a
+        string like ".". Each entry is the kind of input and its name.
         """
         return [*self._here.named_by(paths, are_paths=True), *self._here.named_by(texts)]
 
@@ -73,8 +74,9 @@ class Answers:
         """Return the environment variables that strings name.
 
         `texts` are the strings in a cached call that reads the environment. Those that are set
-        on this host count as its inputs, so that another value invalidates the result. Each
-        entry is ``(VARIABLE, name)``.
+        on this host count as its inputs, so that another value invalidates the result. The
+        engine's own variables, such as ``OMP_NUM_THREADS``, do not count. Each entry is
+        ``(VARIABLE, name)``.
         """
         return variables_among(texts, os.environ)
 

@@ -243,7 +243,7 @@ class Surroundings:
 
         If not, a cached result that depends on it is stale. `use` is the kind of input and its
         name, and `state` is a quick stamp and a digest of the content. Either may match, so a
-        file that was only touched counts as unchanged.
+        file that was only touched usually counts as unchanged.
         """
         (role, name), (stamp, digest) = use, state
         if role == LOG and stamp[:1].isdigit():
@@ -262,10 +262,11 @@ class Surroundings:
         return sum(status.st_size for status in found) <= self._bytes_max
 
     def files_in(self, name: str) -> list[str] | None:
-        """Return all files in a folder or behind a pattern; None if there are too many.
+        """Return the files in a folder or behind a pattern; None if there are too many.
 
-        Subfolders are searched, too. If a task's input is a folder or a glob such as
-        ``data/*.csv``, the cache checks each of these files for changes.
+        Subfolders are searched, too, except those like ``__pycache__`` and ``.git``. If a
+        task's input is a folder or a glob such as ``data/*.csv``, the cache checks each of
+        these files for changes.
         """
         waiting = [name] if self.status(name) else sorted(self._matches(name))
         files, visited = [], set()
@@ -368,8 +369,8 @@ def normal(name: str) -> str:
 
     A path with ".." keeps its form on systems where symbolic links decide what that means.
 
-    So the cache records one name for a file, whether the task calls it ``./data//a.csv`` or
-    ``data/a.csv``.
+    This way, the cache records one name for a file, whether the task calls it ``./data//a.csv``
+    or ``data/a.csv``.
     """
     name = _expanduser(name) if name.startswith("~") and "\0" not in name else name
     return name if ".." in name and paths.LINKS_DECIDE_PARENTS else os.path.normpath(name)

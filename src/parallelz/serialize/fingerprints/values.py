@@ -329,9 +329,9 @@ class ValueHasher:
     def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401 - any object
         """Return the values that stand for an object in its digest, mostly as pickle would.
 
-        So the cache key covers what an engine would get: the constructor, its arguments and the
-        state. A class's ``__cache_key__`` takes precedence. What differs between equal objects
-        of some libraries, such as random ids, is removed.
+        This way, the cache key covers what an engine would get: the constructor, its arguments
+        and the state. A class's ``__cache_key__`` takes precedence. What differs between equal
+        objects of some libraries, such as random ids, is removed.
         """
         kind: Any = type(value)
         if not self._is_former and (key := getattr(kind, "__cache_key__", None)) is not None:
