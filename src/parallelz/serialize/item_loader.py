@@ -83,9 +83,9 @@ def load_items(items: Sequence[bytes], head: bytes = b"") -> list[Any]:
 def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
     """Unpickle many small calls or results that use the same classes, all at once.
 
-    Each of the `items` begins with `start`, and belongs behind `head`, which names the classes.
-    If they are small enough, they are joined into one pickle of a list, so that the classes are
-    loaded only once.
+    Each of the `items` begins with `start`, and belongs behind `head`; together, these two name
+    the classes. If the items are small enough, they are joined into one pickle of a list, so
+    that the classes are loaded only once.
     """
     whole = head + start
     if _is_worth_joining(whole, items):
@@ -215,8 +215,8 @@ def _each_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> Iterator[A
     """Return an iterator that unpickles each call of a batch only when it is asked for.
 
     Unpickling may run the user's code, which must count for the right task. All `items` begin
-    with `start`, and belong behind `head`, which has their classes. Small items share one
-    unpickler, so that these classes are loaded only once.
+    with `start`, and belong behind `head`; together, these two have their classes. Small items
+    share one unpickler, so that these classes are loaded only once.
     """
     loaded: Iterator[Any] = map(pickle.loads, map(head.__add__, items))
     whole, holders = head + start, 0

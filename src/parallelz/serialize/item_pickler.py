@@ -102,13 +102,13 @@ def dump_flat(
 ) -> list[bytes] | None:
     """Pickle each of a map's calls in one fast pass, if all are simple; else return None.
 
-    Simple calls have only numbers and short strings, or containers of these. Such values have
-    no cycles, so they need neither a memo nor any rules. The exceptions are a container that
-    occurs twice in one call, which must stay one object, and those whose ids are in `watched`.
-    With None, the caller must use a slower pickler.
+    Simple calls have only positional arguments: numbers and short strings, or containers of
+    these. Such values have no cycles, so they need neither a memo nor any rules. The exceptions
+    are a container that occurs twice in one call, which must stay one object, and those whose
+    ids are in `watched`. With None, the caller must use a slower pickler.
 
     With the pickler of `earlier` calls, there may be numpy's numbers and small arrays among
-    these values, or each call has one object with such attributes instead, as a set of
+    these values, or each call has one object with simple attributes instead, as a set of
     parameters does. Then the items need the head of that pickler, the prefix that names their
     classes.
     """

@@ -78,8 +78,8 @@ class PartPlaceholder(Protocol):
     def digest(self) -> Digest:
         """The digest that names the separately sent pickle.
 
-        It also serves as the version of the value, under which an engine keeps its unpickled
-        copy.
+        Unless each task gets its own copy, it also serves as the version of the value, under
+        which an engine keeps its unpickled copy.
         """
         ...
 
@@ -254,14 +254,14 @@ class Graph(Variable):
 
 
 class Splitter:
-    """Pickles a function or call so that each of its global values has its own pickle.
+    """Pickles a function or call so that its large or mutable globals have own pickles.
 
     An engine can then keep one copy of a global for all functions that read it, and a large
     value is sent only once. Objects that several values share stay shared. Such a separate
     pickle is a `Graph`. This class implements `Share`, through which the function's pickler
     hands over the globals.
 
-    It pickles each value only once, so it must not be used after a value has changed.
+    It caches the pickles, so it must not be used after a value has changed.
 
     Parameters
     ----------
@@ -370,7 +370,7 @@ class Splitter:
         return payload.dump(obj, self, links=stubs, memo=memo), members_in(memo)
 
     def _reset_classes(self) -> bool:
-        """Make engines reset each class that a since redefined function may have changed.
+        """Make engines reset each class that a since redefined function visibly changes.
 
         If a task has changed a class attribute, such as a counter or a memo, the edited version
         of its function should start from the program's values again. Return whether any class
@@ -543,7 +543,7 @@ class Splitter:
 
         If one function has brought a model, and this one reads only its optimizer, both must
         still share their objects on the engine. Large globals are not added. Return the records
-        of how those globals were sent, by the ids of their values.
+        of how those globals and these values were sent earlier, by the ids of the values.
         """
         earlier = self._variables.overlapping({id(each.value): each.own for each in graphs})
         for key in earlier.keys() - self._values.keys():
@@ -556,8 +556,9 @@ class Splitter:
         """Give a pickled global a version, if engines should keep it from task to task.
 
         The version is the key under which an engine keeps its copy, for all functions that read
-        the value. A value gets one if it is sent separately, or if it is a global of the script
-        that can change or `is_linked`: it shares mutable objects with another global.
+        the value. A value gets one if it is sent separately. So does a global of the script
+        that can change and holds no by-value functions, or that `is_linked`: it shares mutable
+        objects with another global. A value that is copied for each task gets none.
         """
         if graph.version:
             return
@@ -609,8 +610,8 @@ def _variable(
     which tasks may have changed. A `version` of "" or `COPY` is not kept, and is loaded each
     time.
 
-    `outside` has the objects that its pickle left out. Unless `is_fixed`, the arrays directly
-    in a new value are made read-only.
+    `outside` has the objects that its pickle left out. Unless `is_fixed`, a new value that is
+    an array, or the arrays in its lists, tuples and dicts, are made read-only.
     """
     is_kept = version not in ("", COPY)
     variable = (

@@ -152,8 +152,8 @@ def call_with_script(
 ) -> object:
     """Call `function` with the arguments, on a worker, and ignore `_script`.
 
-    `_script` is a generated function that reads the script's globals which `function` finds
-    only indirectly, as through `eval`. It is an argument just so that it is pickled, too:
-    unpickling it has put those globals in place.
+    `_script` is or contains a generated function that reads the script's globals which
+    `function` finds only indirectly, as through `eval`. It is an argument just so that it is
+    pickled, too: unpickling it has put those globals in place.
     """
     return function(*args, **kwargs)

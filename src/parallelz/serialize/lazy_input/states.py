@@ -89,8 +89,8 @@ class StateReader:
         yielded. None means that the object is not watched, for example because it cannot be
         pickled.
 
-        A container or array is returned itself, so use `copied` to keep its present state.
-        Other objects give a `Reduction`.
+        A container or an array of numbers is returned itself, so use `copied` to keep its
+        present state. Most other objects give a `Reduction`.
         """
         kind = type(obj)
         if kind in _CONTAINERS:

@@ -195,7 +195,7 @@ class _Restorer:
         """Return one item's arguments as they were when the map's iterator yielded them.
 
         Objects that have changed since, and all that contain them, are replaced by copies of
-        their earlier states. The others keep their identity, so data that items share is still
+        their earlier states. Most others keep their identity, so data that items share is still
         sent once.
         """
         self._link(row)

@@ -326,8 +326,8 @@ class SharedLoader:
         """Return this worker's single copy of the shared value with this index.
 
         The value is one that many items of the map contain. It is unpickled at the first call,
-        and with ``copy=False`` all tasks here get this same object. Its arrays need memory only
-        where they are written.
+        and with ``copy=False`` all tasks here get this same object. Its large arrays need
+        memory only where they are written.
         """
         if number not in self._originals:
             data, buffers, _ = self._index[number]

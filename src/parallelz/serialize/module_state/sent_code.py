@@ -166,11 +166,11 @@ def _has_branches(function: FunctionType) -> bool:
 
 
 def _without_data(function: FunctionType) -> FunctionType:
-    """Return a function, or a copy if its closure or defaults might keep large data alive.
+    """Return a copy of a function without its data, unless its module keeps it anyway.
 
-    The client remembers the functions that engines have run, to read their bytecode later. The
-    copy has the same code and globals, but empty cells and no defaults, so it is not meant to
-    be called.
+    The client remembers the functions that engines have run, to read their bytecode later, and
+    must not keep large data alive with them. The copy has the same code and globals, but empty
+    cells and no defaults, so it is not meant to be called.
     """
     if snapshots.node_of(function):
         return function  # its module keeps it anyway

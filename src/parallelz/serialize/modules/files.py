@@ -105,7 +105,7 @@ def has_changed(spec: ModuleSpec) -> bool:
 def tree_of(text: str) -> ast.Module:
     """Return the syntax tree of a module; an empty one if the text is no valid Python.
 
-    So a check that inspects the user's source, such as the search for unseeded random
+    This way, a check that inspects the user's source, such as the search for unseeded random
     generators, finds nothing in a broken file instead of failing.
     """
     try:
