@@ -376,7 +376,8 @@ def shared_memory_dir(runtime_dir: Path) -> Path:
     """Return the directory of the files through which a cluster's processes share memory.
 
     `runtime_dir` is the directory of the cluster's socket. The result has the same name below
-    `shared_memory_root`, or is inside `runtime_dir` if the system has no file system in memory.
+    `shared_memory_root`. If the system has no file system in memory, it is by default inside
+    `runtime_dir`.
     """
     if HAS_MEMORY_FILES or os.environ.get(SHARED_MEMORY_DIR_VARIABLE):
         return shared_memory_root() / runtime_dir.name
@@ -437,8 +438,9 @@ def _spare_ipython_dir() -> Path:
 def _make_spare(spare: Path, usual: Path) -> None:
     """Create `spare`, a directory that replaces the profile `usual` if that is unwritable.
 
-    So a cluster can start even if the home directory is read-only or full. The configuration
-    files are linked or copied. Raise ClusterError if other users have access to its parent.
+    This way, a cluster can start even if the home directory is read-only or full. The
+    configuration files are linked or copied. Raise ClusterError if other users have access to
+    its parent.
     """
     with contextlib.suppress(FileExistsError):
         privacy.make_private_dir(spare.parent)

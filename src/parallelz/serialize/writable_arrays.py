@@ -50,8 +50,8 @@ def wanting_writable(call: Call) -> Call:
     """Return the same call, marked so that the engine makes its arrays writable.
 
     Arrays usually arrive read-only, but functions written for standard pools and executors may
-    change their arguments. The mark is a special keyword argument. A call that cannot contain
-    numpy arrays is not marked.
+    change their arguments. The mark is a special keyword argument. It is left out if numpy is
+    not imported, or if all arguments are simple values such as numbers.
     """
     kind, args, kwargs = call
     if array_type() is None or SIMPLE_TYPES.issuperset(map(type, (*args, *kwargs.values()))):

@@ -17,7 +17,7 @@ class DiskBudget(NamedTuple):
     """Divides a history's room on disk among its journal, its files and its log.
 
     With these limits in bytes, all files together stay within 1.25 times the size that the user
-    allows. *Items* are the large arguments and results of maps.
+    allows, if that is 100 MB or more. *Items* are the large arguments and results of maps.
 
     Attributes
     ----------

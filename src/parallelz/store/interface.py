@@ -123,7 +123,7 @@ class EngineChange(NamedTuple):
 
 
 class Journaled(NamedTuple):
-    """A batch of the oldest entries in the history's journal, read to turn them into rows.
+    """Some of the oldest entries in the history's journal, read to turn them into rows.
 
     The journal is where records are first appended, which is cheap; queries find them only as
     rows. `Store.journaled` returns this, and `Store.fold` takes it to know which entries to
@@ -182,7 +182,7 @@ class Store(ABC):
     def close(self) -> None:  # noqa: B027 - a store may have nothing open
         """Close the history's database, to release its connection when it is not needed.
 
-        The store cannot be used afterwards. The base class has nothing open, so it does
+        The store may be unusable afterwards. The base class has nothing open, so it does
         nothing.
         """
 

@@ -180,10 +180,11 @@ class Pruning(ABC):
     def _first(
         self, tables: Tables, condition: str, size: int, count: int = INT_MAX
     ) -> list[Old]:
-        """Return the next batch of tasks to delete: the oldest rows that meet `condition`.
+        """Return the next tasks to delete: the oldest rows that meet `condition`.
 
-        The condition is SQL. The rows end when they add up to `size` bytes or `count` tasks.
-        The search continues where the last one ended, so that repeated pruning stays cheap.
+        The condition is SQL. The rows end at the latest when they add up to `size` bytes or
+        `count` tasks. The search continues where the last one ended, so that repeated pruning
+        stays cheap.
         """
         passed = self._passed.pop(condition, 0)
         for after in dict.fromkeys((passed, 0)):  # earlier tasks may have ended since

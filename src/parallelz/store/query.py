@@ -178,7 +178,8 @@ def parse(query: Mapping[str, object]) -> Condition:
 def comparisons(condition: Condition) -> list[Compare]:
     """Return all single tests in a parsed query as a flat list, from left to right.
 
-    So a caller can count or inspect them, however deeply "and", "or" and "not" are nested.
+    This way, a caller can count or inspect them, however deeply "and", "or" and "not" are
+    nested.
     """
     if isinstance(condition, Compare):
         return [condition]
@@ -292,8 +293,8 @@ def _equal(key: str, value: object) -> Compare:
 def _statuses(values: Sequence[object]) -> tuple[object, ...]:
     """Expand the task states in a query to the statuses that the history stores.
 
-    Users see "failed", for example, where the database has "error", "timeout" or "lost". Other
-    values stay as they are.
+    Users see "failed", for example, where the database has a status such as "error", "timeout"
+    or "lost". Other values stay as they are.
     """
     groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
     return tuple(status for group in groups for status in group)

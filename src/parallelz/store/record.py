@@ -76,8 +76,9 @@ class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=Fals
 class SubmissionRecord(BaseRecord, frozen=True):
     """Tells the history that a client has submitted tasks.
 
-    The controller sends it to the recorder, which adds them as pending. It has their arguments
-    unless these are too large, so that a restarted controller can run them.
+    The controller sends it to the recorder, which adds them as pending. It usually has their
+    arguments, so that a restarted controller can run them. Private or too large ones are left
+    out.
     """
 
     client: SessionId
@@ -332,8 +333,8 @@ def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
     """Return the message in an encoded history record if it is about many tasks at once.
 
     That is the submission of a map, or the end of a batch. Only these may have separate
-    buffers, and are stored as one row. Return None for other records, and for those that cannot
-    be decoded.
+    buffers, and their tasks may share a row. Return None for other records, and for those that
+    cannot be decoded.
     """
     with contextlib.suppress(*DECODE_ERRORS):  # whoever writes it reports that
         message = getattr(decode(raw), "message", None)
@@ -352,11 +353,11 @@ def encode(record: Record) -> msgspec.Raw:
 
 
 def keeps(size: int, count: int = 1) -> bool:
-    """Return whether the history stores arguments of `size` bytes that `count` tasks share.
+    """Return whether `size` bytes of data that `count` tasks share fit into the history.
 
     The limits are `PAYLOAD_BYTES_MAX` for one task, and `RECORD_BYTES_MAX` for `count` copies.
-    Of larger data, the history has only the size, so another process must keep it while it is
-    needed.
+    Of larger data, the history usually has only the size, so another process must keep it while
+    it is needed.
     """
     return size <= PAYLOAD_BYTES_MAX and size * count <= RECORD_BYTES_MAX
 

@@ -73,7 +73,7 @@ class Global(Slot):
     """Saves and restores one global variable of the engine, which an initializer may set."""
 
     def read(self) -> Binding:
-        """Return the value of this engine global, and whether a function or a user set it.
+        """Return this engine global's value, and whether it came with a function.
 
         `write` restores both later, when the engine switches between the initializers of
         different clients or pools.
@@ -83,8 +83,8 @@ class Global(Slot):
     def write(self, state: Binding) -> None:
         """Set or delete this engine global, so that it is as `read` has found it earlier.
 
-        That includes the record of whether a function or a user set it. The engine does this to
-        apply or undo an initializer when it switches between clients or pools.
+        That includes the record of whether it came with a function or a user set it. The engine
+        does this to apply or undo an initializer when it switches between clients or pools.
         """
         current_injected_globals().bind(self.name, state)
 

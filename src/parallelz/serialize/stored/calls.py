@@ -103,8 +103,6 @@ def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
 def _wrappers_of(definition: Definition) -> Iterator[WithSteps | definitions._WithClasses]:
     """Yield the outer layers of a pickled function, which carry classes or initializers.
 
-    The function itself is not unpickled.
-
     Stored calls still need these when they are resubmitted with another function. The function
     itself is not unpickled, because it is being replaced.
     """

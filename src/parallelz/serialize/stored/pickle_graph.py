@@ -46,8 +46,8 @@ class Node:
     def call(self) -> tuple[str, Sequence[Node]]:
         """The name and the argument nodes of the function that unpickling would call here.
 
-        It is ``("", ())`` if no call makes this object. Stored classes and functions are
-        recognized by these calls, without running them.
+        It is ``("", ())`` unless a REDUCE instruction makes this object. Stored classes and
+        functions are recognized by these calls, without running them.
         """
         if self.opcode != "REDUCE":
             return "", ()
@@ -57,8 +57,8 @@ class Node:
     def items(self) -> list[Node]:
         """The nodes of the items of a pickled tuple, list or set, or of a dictionary's keys.
 
-        That includes items that later instructions add. So the bases or fields of a stored
-        class can be read without unpickling it.
+        That includes items that later instructions add. This way, the bases or fields of a
+        stored class can be read without unpickling it.
         """
         return self._contents()[:: 2 if self.opcode == "EMPTY_DICT" else 1]
 
@@ -66,7 +66,8 @@ class Node:
     def entries(self) -> dict[str, Node]:
         """The nodes of the values of a pickled dictionary, by its keys, which are strings.
 
-        So the attributes of a stored class can be looked up by name without unpickling it.
+        This way, the attributes of a stored class can be looked up by name without unpickling
+        it.
         """
         flat = self._contents()
         return {key.value: each for key, each in zip(flat[::2], flat[1::2], strict=True)}
@@ -88,8 +89,8 @@ class Node:
 class PickleGraph:
     """Parses a pickle into a graph of its objects, without running any of its code.
 
-    So a stored class can be inspected, or cut out and replaced. The pickle is parsed only as
-    far as necessary.
+    This way, a stored class can be inspected, or cut out and replaced. The pickle is parsed
+    only as far as necessary.
 
     Attributes
     ----------

@@ -44,7 +44,7 @@ class NoAnswer(psycopg.OperationalError):
 
 
 class Connection(psycopg.Connection[tuple[Any, ...]]):
-    """A connection to PostgreSQL on which each operation ends after at most `timeout_s`.
+    """A connection to PostgreSQL that stops waiting for the server after `timeout_s`.
 
     Otherwise a server that hangs would block the history for ever. After a timeout, the
     connection closes and raises `NoAnswer`.

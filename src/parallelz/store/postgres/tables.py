@@ -229,8 +229,8 @@ class PostgresTables(Tables):
     def put_each(self, statement: str, rows: Sequence[Row]) -> None:
         """Run an SQL statement once for each row, with that row as its parameters.
 
-        It writes batches of records, such as engines or functions, in one call. The statement
-        has ``?`` for its parameters. If `mends` is set, characters that PostgreSQL refuses are
+        It writes many records, such as engines or functions, in one call. The statement has
+        ``?`` for its parameters. If `mends` is set, characters that PostgreSQL refuses are
         replaced first.
         """
         if rows:
