@@ -84,7 +84,8 @@ def _argument(field: OptionField) -> str:
 
 def _meaning(field: OptionField) -> str:
     text = field.option.text
-    text = f"{text[0].upper()}{text[1:]} (default: {field.shown_default})."
+    default = field.default if isinstance(field.default, bool) else field.shown_default
+    text = f"{text[0].upper()}{text[1:]} (default: {default})."
     return f"    {field.argument}\n{textwrap.indent(textwrap.fill(text, 88), ' ' * 8)}\n"
 
 

@@ -1,4 +1,4 @@
-"""No question keeps the recorder from its work for ever."""
+"""No question keeps the recorder from its work forever."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ SIZES = st.one_of(
 def test_messages_arrive_whole_in_parts_of_any_length(
     sizes: list[list[int]], lengths: list[int]
 ) -> None:
-    lengths = [*lengths, READ_BYTES]  # or a large frame would take for ever
+    lengths = [*lengths, READ_BYTES]  # or a large frame would take forever
     sent = [
         [bytes([65 + place]) * size for place, size in enumerate(message)] for message in sizes
     ]

@@ -49,7 +49,7 @@ class ClusterEnded(ClusterError):
 class Sampler(sampling.Sampler):
     """Takes snapshots of a cluster's state for ``ipclusterz top``, and renders them.
 
-    It also notices when the cluster has ended, so that the display does not wait for ever for a
+    It also notices when the cluster has ended, so that the display does not wait forever for a
     controller that is gone.
 
     Parameters

@@ -116,11 +116,11 @@ class Cluster:
     hands them to the engines. Creating a `Cluster` starts nothing yet: use a ``with`` block in
     a script, and `start_and_connect_sync` in a notebook.
 
-    At the end of a ``with`` block, the cluster waits until the tasks of its clients have
-    finished, and then stops. If the block ends with an exception, also after Ctrl-C, the
-    cluster stops at once, and unfinished tasks end with it. The same applies to a script that
-    ends without stopping its cluster, but a prompt or a notebook does not wait. `stop_cluster`
-    never waits, and warns you if it ends unfinished tasks.
+    At the end of a ``with`` block or of a script, the cluster waits until the tasks of its
+    clients have finished, and then stops. If the block or script ends with an exception, also
+    after Ctrl-C, the cluster stops at once, and unfinished tasks end with it. That also happens
+    when you leave a prompt or shut down a notebook. To stop the cluster yourself, call
+    `stop_cluster_sync`. It never waits for tasks, and warns you if it ends unfinished ones.
 
     If the controller dies, it is started again and a warning is logged. Engines keep their ids
     and variables, and no task is lost. If the controller keeps dying at its start, it is not
@@ -134,42 +134,42 @@ class Cluster:
     Parameters
     ----------
     n
-        How many engines to start; may be 0 with `n_max` (default: one per core, or what the
+        Start this many engines; it may be 0 with `n_max` (default: one per core, or what the
         launcher suggests; 1 with `n_max`).
     n_max
         Start more engines while tasks wait, up to this many, and end idle ones (default: the
         number of engines stays the same).
     idle_timeout
-        Seconds without a task after which an engine beyond the first `n` ends, unless it has
+        End an engine beyond the first `n` after this many seconds without a task, unless it has
         run a task for certain engines, and so may hold your variables (default: 60).
     abandon_timeout
-        Seconds without a task or a client after which a cluster that was started with `host`
-        stops (default: 3600).
+        Stop a cluster that was started with `host` after this many seconds without a task or a
+        client (default: 3600).
     engines
-        Launcher that starts the engines: local, mpi, ssh, slurm, pbs, sge, lsf, htcondor, srun,
-        kubernetes (default: processes on this host).
+        Start the engines with this launcher: local, mpi, ssh, slurm, pbs, sge, lsf, htcondor,
+        srun, kubernetes (default: processes on this host).
     controller
-        Launcher that starts the controller: local, ssh, slurm, pbs, sge, lsf, htcondor,
+        Start the controller with this launcher: local, ssh, slurm, pbs, sge, lsf, htcondor,
         kubernetes (default: a process on this host).
     engine_timeout
-        Seconds within which the controller and its engines must be ready (default: 60).
+        The controller and its engines must be ready within this many seconds (default: 60).
     controller_ip
         Also listen on this address, for engines and clients on other hosts; "*" means all
         addresses. Connections from other hosts are always encrypted (default: this host only,
         or all addresses if the engines' launcher needs it).
     controller_port
-        Port for connections from other hosts (default: any free port).
+        Listen on this port for connections from other hosts (default: any free port).
     controller_location
-        Address at which other hosts reach this one, if it cannot find that out itself (default:
-        all addresses of its network interfaces).
+        Tell other hosts to reach this one at this address; set it if they cannot connect
+        otherwise (default: all addresses of its network interfaces).
     controller_reuse
         Use the keys, the address and the port in the existing connection files again, and keep
         the files when the controller stops, so that copies on other hosts stay valid (default:
-        no).
+        False).
     store
-        Where to store the history: sqlite, memory, none, postgresql, or the URL of a PostgreSQL
-        database. The URL must not contain a password: put that into PARALLELZ_DATABASE_URL or
-        ~/.pgpass (default: sqlite).
+        Keep the history in this store: sqlite, memory, none, postgresql, or the URL of a
+        PostgreSQL database. The URL must not contain a password: put that into
+        PARALLELZ_DATABASE_URL or ~/.pgpass (default: sqlite).
     history_max_age_s
         Delete tasks from the history this many seconds after they ended (default: never).
     history_max_count
@@ -180,50 +180,50 @@ class Cluster:
         this, such as 500MB or 2GiB. For no limit, set None in a configuration file (default:
         1GB, or the history's previous limit if that was higher).
     scheme
-        How to choose the engine for a load-balanced task: leastload, lru, plainrandom, twobin,
-        weighted, pure, or module:Class for a class of your own (default: leastload).
+        Choose the engine for a load-balanced task by this rule: leastload, lru, plainrandom,
+        twobin, weighted, pure, or module:Class for a class of your own (default: leastload).
     hwm
-        How many tasks an engine may hold at a time; 0 means any number (default: enough to keep
-        it busy while more tasks are on their way).
+        An engine may hold this many tasks at a time; 0 means any number (default: enough to
+        keep it busy while more tasks are on their way).
     labels
-        Words by which tasks can choose these engines (default: none).
+        Label the engines with these words, by which tasks can choose them (default: none).
     resources
-        Amounts that each engine has and tasks can require, such as gpu=1,mem=16 (default:
+        Each engine has these amounts, which tasks can require, such as 'gpu=1,mem=16' (default:
         none).
     memory_limit
         Kill and replace an engine that uses more memory than this, such as 500MB or 2GiB
         (default: no limit).
     restart
-        Replace engines that die, with a backoff (default: yes).
+        Replace engines that die, with a backoff (default: True).
     startup_file
-        Python file that each engine runs first, in its namespace; an engine ends if that fails.
-        The path is one on the engine's host (default: none).
+        Each engine first runs this Python file in its namespace, and ends if that fails. The
+        path is one on the engine's host (default: none).
     startup_code
-        Python code that each engine runs first, after the startup file (default: none).
+        Each engine runs this Python code at its start, after the startup file (default: none).
     threads
-        How many threads numpy and other numerical libraries use on each engine (default: the
-        engine's share of the cores, unless OMP_NUM_THREADS or a similar variable is set).
+        Let numpy and other numerical libraries use this many threads on each engine (default:
+        the engine's share of the cores, unless OMP_NUM_THREADS or a similar variable is set).
     debug_memory
-        How much data the variables of failed tasks may take on each engine while you can still
-        debug these tasks; with 0 you cannot (default: 100MB).
+        Keep up to this much data of failed tasks on each engine, so that you can debug these
+        tasks; with 0 you cannot (default: 100MB).
     breakpoint_wait
-        Seconds that a task which has stopped at a breakpoint waits for you to call rc.debug();
-        then it goes on. With 0, tasks do not stop (default: 600).
+        A task that has stopped at a breakpoint waits this many seconds for you to call
+        rc.debug(); then it goes on. With 0, tasks do not stop (default: 600).
     gpus_per_engine
-        How many GPUs each engine gets, out of those that its job or host has; with 0.5, two
-        engines share one (default: every engine sees all GPUs).
+        Give each engine this many of the GPUs that its job or host has; with 0.5, two engines
+        share one (default: every engine sees all GPUs).
     data_memory
-        How much shared memory the engines of a host may fill with large results and arguments,
+        The engines of a host may fill this much shared memory with large results and arguments,
         if the controller is on another host; the rest is spilled to disk (default: a quarter of
         the memory of the host or job).
     spill_dir
-        Directory on a local disk of the engines' host for data beyond data_memory (default: the
-        temporary directory).
+        Write data beyond data_memory to this directory, on a local disk of the engines' host
+        (default: the temporary directory).
     listen
         Open a port on the engines' host, at which other hosts fetch large data; without one,
-        this data passes through the controller (default: yes).
+        this data passes through the controller (default: True).
     preload
-        More modules to import once for all engines of a host, which saves time and memory;
+        Also import these modules once for all engines of a host, which saves time and memory;
         False turns all preloading off (default: numpy, scipy, pandas and similar libraries, if
         the program that starts the engines has imported them).
     profile, profile_dir

@@ -475,7 +475,7 @@ class Membership:
         """Start waiting for a peer to return after a restart of the controller.
 
         If the client or engine has not reconnected when its grace period is over, it is
-        dropped, so that tasks do not wait for it for ever. The period is short for an engine
+        dropped, so that tasks do not wait for it forever. The period is short for an engine
         whose process is known to have exited.
         """
         cause = "it did not come back after the restart"

@@ -73,7 +73,7 @@ class Pauses:
 
         That is so if its process is only stopped, or if it may be asleep and there is no
         history that would keep them. Engines hold the large results, and finally stop for lack
-        of room. So these are not kept for ever at the cost of other clients.
+        of room. So these are not kept forever at the cost of other clients.
         """
         has_history = self._recording.has_history
         sender = client.bulk.sender

@@ -457,7 +457,7 @@ class Requests:
         """Forward the output of a task's debugger from its engine to the task's client.
 
         If that client is gone, the engine is told that nobody will answer, so that the task
-        does not wait at its breakpoint for ever. Otherwise the task is remembered, to do the
+        does not wait at its breakpoint forever. Otherwise the task is remembered, to do the
         same if the client leaves later.
         """
         task_id, engine_id = message.task_id, engine.engine_id

@@ -209,7 +209,7 @@ class Locality:
         alike = [e for e in engines if e.current and e.current.digest == first.digest]
         if each_s is None:
             each_s = max((now_s - engine.since_s for engine in alike), default=0.0)
-        # Other tasks may keep the home busy for ever; then the wait so far counts, too.
+        # Other tasks may keep the home busy forever; then the wait so far counts, too.
         waited_s = 0.0 if alike else now_s - first.ready_s
         return max(left_s + (lane.queue.count - 1) * each_s / len(engines), waited_s)
 

@@ -531,7 +531,7 @@ class Recovery:
 
         After a restart, such reports are kept until the client has sent its tasks again. The
         controller checks whether these clients have done so, because a late report would
-        otherwise be kept for ever.
+        otherwise be kept forever.
         """
         return list(self._claims)
 

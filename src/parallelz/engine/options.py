@@ -75,7 +75,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     labels: Annotated[
         tuple[str, ...],
         Option(
-            "words by which tasks can choose these engines",
+            "label the engines with these words, by which tasks can choose them",
             to_labels,
             accepts=Sequence[str] | str,
             keyword="labels",
@@ -85,7 +85,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     resources: Annotated[
         dict[str, float],
         Option(
-            "amounts that each engine has and tasks can require, such as gpu=1,mem=16",
+            "each engine has these amounts, which tasks can require, such as 'gpu=1,mem=16'",
             to_resources,
             accepts=Mapping[str, float] | str,
             keyword="resources",
@@ -113,7 +113,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     startup_file: Annotated[
         str,
         Option(
-            "Python file that each engine runs first, in its namespace; an engine ends if that"
+            "each engine first runs this Python file in its namespace, and ends if that"
             " fails. The path is one on the engine's host",
             to_path,
             accepts=str | os.PathLike[str],
@@ -125,7 +125,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     startup_code: Annotated[
         str,
         Option(
-            "Python code that each engine runs first, after the startup file",
+            "each engine runs this Python code at its start, after the startup file",
             to_code,
             keyword="startup_code",
             flags=("-c",),
@@ -145,7 +145,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     threads: Annotated[
         int | None,
         Option(
-            "how many threads numpy and other numerical libraries use on each engine",
+            "let numpy and other numerical libraries use this many threads on each engine",
             to_count,
             default_means="the engine's share of the cores, unless OMP_NUM_THREADS or a similar"
             " variable is set",
@@ -157,8 +157,8 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     debug_memory: Annotated[
         int,
         Option(
-            "how much data the variables of failed tasks may take on each engine while you can"
-            " still debug these tasks; with 0 you cannot",
+            "keep up to this much data of failed tasks on each engine, so that you can debug"
+            " these tasks; with 0 you cannot",
             to_allowance,
             accepts=int | str,
             keyword="debug_memory",
@@ -168,7 +168,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     breakpoint_wait_s: Annotated[
         float,
         Option(
-            "seconds that a task which has stopped at a breakpoint waits for you to call"
+            "a task that has stopped at a breakpoint waits this many seconds for you to call"
             " rc.debug(); then it goes on. With 0, tasks do not stop",
             to_grace,
             keyword="breakpoint_wait",
@@ -178,8 +178,8 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     gpus_per_engine: Annotated[
         float,
         Option(
-            "how many GPUs each engine gets, out of those that its job or host has; with 0.5,"
-            " two engines share one",
+            "give each engine this many of the GPUs that its job or host has; with 0.5, two"
+            " engines share one",
             to_gpu_share,
             default_means="every engine sees all GPUs",
             keyword="gpus_per_engine",
@@ -190,7 +190,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     data_memory: Annotated[
         int | None,
         Option(
-            "how much shared memory the engines of a host may fill with large results and"
+            "the engines of a host may fill this much shared memory with large results and"
             " arguments, if the controller is on another host; the rest is spilled to disk",
             to_allowance,
             default_means="a quarter of the memory of the host or job",
@@ -202,7 +202,8 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     spill_dir: Annotated[
         str,
         Option(
-            "directory on a local disk of the engines' host for data beyond data_memory",
+            "write data beyond data_memory to this directory, on a local disk of the engines'"
+            " host",
             to_path,
             default_means="the temporary directory",
             accepts=str | os.PathLike[str],
@@ -247,7 +248,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     preload: Annotated[
         tuple[str, ...] | bool,
         Option(
-            "more modules to import once for all engines of a host, which saves time and"
+            "also import these modules once for all engines of a host, which saves time and"
             " memory; False turns all preloading off",
             to_preload,
             default_means="numpy, scipy, pandas and similar libraries, if the program that"

@@ -224,7 +224,7 @@ class EngineSets:
     def lost(self) -> dict[str, EngineSet]:
         """Return the sets of engines that have ended unasked and will not be replaced, by id.
 
-        Tasks that only these engines could run must be failed, or they would wait for ever.
+        Tasks that only these engines could run must be failed, or they would wait forever.
         """
         return {
             set_id: engines

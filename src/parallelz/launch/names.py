@@ -91,7 +91,7 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     n: Annotated[
         int | None,
         Option(
-            "how many engines to start; may be 0 with `n_max`",
+            "start this many engines; it may be 0 with `n_max`",
             to_count_or_0,
             default_means="one per core, or what the launcher suggests; 1 with `n_max`",
             keyword="n",
@@ -112,25 +112,27 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     idle_timeout: Annotated[
         float,
         Option(
-            "seconds without a task after which an engine beyond the first `n` ends, unless it"
-            " has run a task for certain engines, and so may hold your variables",
+            "end an engine beyond the first `n` after this many seconds without a task,"
+            " unless it has run a task for certain engines, and so may hold your variables",
             to_seconds,
             keyword="idle_timeout",
+            metavar="SECONDS",
         ),
     ] = 60.0
     abandon_timeout: Annotated[
         float,
         Option(
-            "seconds without a task or a client after which a cluster that was started with"
-            " `host` stops",
+            "stop a cluster that was started with `host` after this many seconds without a"
+            " task or a client",
             to_seconds,
             keyword="abandon_timeout",
+            metavar="SECONDS",
         ),
     ] = 3600.0
     engines: Annotated[
         str,
         Option(
-            f"launcher that starts the engines: {', '.join(ENGINE_LAUNCHERS)}",
+            f"start the engines with this launcher: {', '.join(ENGINE_LAUNCHERS)}",
             to_engine_launcher,
             default_means="processes on this host",
             keyword="engines",
@@ -140,7 +142,7 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     controller: Annotated[
         str,
         Option(
-            f"launcher that starts the controller: {', '.join(CONTROLLER_LAUNCHERS)}",
+            f"start the controller with this launcher: {', '.join(CONTROLLER_LAUNCHERS)}",
             to_controller_launcher,
             default_means="a process on this host",
             keyword="controller",
@@ -150,7 +152,7 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     engine_timeout: Annotated[
         float,
         Option(
-            "seconds within which the controller and its engines must be ready",
+            "the controller and its engines must be ready within this many seconds",
             to_seconds,
             keyword="engine_timeout",
             flags=(),

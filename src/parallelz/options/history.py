@@ -37,7 +37,7 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     store: Annotated[
         str,
         Option(
-            f"where to store the history: {', '.join(STORES)}, or the URL of a PostgreSQL"
+            f"keep the history in this store: {', '.join(STORES)}, or the URL of a PostgreSQL"
             f" database. The URL must not contain a password: put that into {DATABASE_VARIABLE}"
             " or ~/.pgpass",
             to_store,

@@ -51,8 +51,8 @@ class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     scheme: Annotated[
         str,
         Option(
-            f"how to choose the engine for a load-balanced task: {', '.join(SCHEME_NAMES)}, or"
-            " module:Class for a class of your own",
+            "choose the engine for a load-balanced task by this rule:"
+            f" {', '.join(SCHEME_NAMES)}, or module:Class for a class of your own",
             to_scheme,
             keyword="scheme",
             metavar="NAME",
@@ -61,7 +61,7 @@ class SchedulerOptions(msgspec.Struct, frozen=True, omit_defaults=True):
     hwm: Annotated[
         int | None,
         Option(
-            "how many tasks an engine may hold at a time; 0 means any number",
+            "an engine may hold this many tasks at a time; 0 means any number",
             to_count_or_0,
             default_means="enough to keep it busy while more tasks are on their way",
             keyword="hwm",

@@ -40,6 +40,7 @@ _ADVICE = {  # on keywords of views and of other libraries
         "Workers are always processes. For threads, use concurrent.futures.ThreadPoolExecutor.",
     ),
     "check": "Only parallelz.map can check its results. Try that on a part of the items.",
+    "save_as": "To keep the results, pass cache=True, or use the map of a balanced view.",
     "desc": "Did you mean label?",
     "batch_size": "Did you mean chunksize?",
     "timeout": "To limit the time of each item, pass max_runtime.",

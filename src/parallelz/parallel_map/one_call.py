@@ -149,7 +149,9 @@ def map(
     Each fork has its own position in your open files, and must make its own network
     connections. In a notebook, on macOS or Windows, and on other hosts, the workers are new
     processes. They get `f` and the global variables that it reads. They import your modules
-    again, and then get your program's changes to those modules, such as ``config.N = 5``.
+    again, and then get your program's changes to those modules, such as ``config.N = 5``. They
+    miss most changes to an installed package, such as ``library.TOL = 1e-3``, and nothing warns
+    you. Make such a change inside `f`; ``check=True`` can show whether one is missing.
 
     The first error ends the map at once, and names the item that failed. If you press Ctrl-C,
     the map shows the item that has run longest. In both cases, the exception has the attribute
@@ -163,7 +165,8 @@ def map(
     ----------
     f : Callable
         The function to call for each item. It may be a lambda, a function of a notebook or an
-        ``async def``.
+        ``async def``. To give each call the same further argument, pass
+        ``functools.partial(f, scale=2)``.
     *sequences : Iterable
         Pass one sequence for each argument of `f`, as for Python's own ``map``. An iterator is
         read to its end before the first task starts; `imap` reads it as it goes.
@@ -173,7 +176,8 @@ def map(
         batch system, you must give a number.
     seed : Seed or None
         With a seed, each item gets its own random numbers, which are the same in each run and
-        on any number of workers; see `rng`. This needs numpy.
+        on any number of workers. That holds for `rng`, and for the plain functions of
+        ``random`` and ``numpy.random``. This needs numpy.
     cache : bool, str, os.PathLike, Cache or None
         With a cache, the map keeps each result on disk, and a later map computes only the
         missing results. True uses the default directory. You can also pass a directory or a

@@ -1,4 +1,4 @@
-"""Turns a batch of records into rows: one for each task.
+"""Turns a group of records into rows: one for each task.
 
 A row has two halves: columns of the submission and columns of the end. If a task is submitted
 and ends within one batch, its row is written once. All stores use the same rows, and the names

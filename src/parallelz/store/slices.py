@@ -1,6 +1,6 @@
 """Stores the tasks of a map by slices, which costs little more than their bytes.
 
-A slice is a run of consecutive tasks that are all pending, or have ended together without
+A slice is a range of consecutive tasks that are all pending, or have ended together without
 output. It has one row in `task_rows`, and the view `tasks` expands it. A task that fails,
 prints or returns much gets a row of its own. This module decides which tasks share a row, and
 the `Tables` of each database have the SQL.

@@ -182,7 +182,7 @@ class ZmqClient:
         self._monitor = dealer.get_monitor_socket(events | HANDSHAKE_FAILED)
         self.pollables = (dealer, self._monitor)
         self.left = ()
-        dealer.sndtimeo = 1  # ms; after a refused handshake, a send would wait for ever
+        dealer.sndtimeo = 1  # ms; after a refused handshake, a send would wait forever
         dealer.reconnect_ivl = RECONNECT_PERIOD_MS
         dealer.reconnect_ivl_max = RECONNECT_PERIOD_MAX_MS
         if endpoint.server_key:

@@ -1,4 +1,4 @@
-"""A client that closes waits for its results from other hosts, but not silently or for ever."""
+"""A client that closes waits for its results from other hosts, but not silently or forever."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ BY_FILE = b"by file"
 """The stamp of such a folder. The states of its files take the place of the digest."""
 
 IN_DOUBT = " changed while they ran. If it is an output of their program, delete it once"
-"""Ends the text of a change that needs a warning, because it may repeat for ever."""
+"""Ends the text of a change that needs a warning, because it may repeat forever."""
 
 _WRITTEN = b"written"  # a task was seen to write the file
 _APPEARED = b"appeared"  # the file came into being while a program ran

@@ -587,7 +587,7 @@ class ViewExecutor(Executor, Generic[V]):
     def take_end(self, reason: str) -> None:
         """Fail all unfinished futures with `BrokenExecutor`, because the connection has ended.
 
-        Otherwise their callers would wait for ever. `reason` becomes the message of the error.
+        Otherwise their callers would wait forever. `reason` becomes the message of the error.
         """
         for future in list(self._pending.values()):
             if not future.done():

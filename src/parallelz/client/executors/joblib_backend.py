@@ -200,7 +200,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
             future = task = self._executor.submit(
                 call, self.inner_max_num_threads, make, *parts
             )
-        except Exception as error:  # noqa: BLE001 - in a callback, joblib would wait for ever
+        except Exception as error:  # noqa: BLE001 - in a callback, joblib would wait forever
             future = Future()
             future.set_exception(error)
         else:

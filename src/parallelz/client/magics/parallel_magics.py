@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 import sys
 from argparse import Namespace
@@ -294,7 +295,8 @@ for _function, _parser in (
     (ParallelMagics.pxresult, _RESULT_OPTIONS),
     (ParallelMagics.pxconfig, _CONFIG_OPTIONS),
 ):
-    _function.__doc__ = f"{_function.__doc__}\n\n{_parser.format_help()}"  # for `%px?`
+    # For `%px?`, which would show the text with the indentation that it has in the class.
+    _function.__doc__ = f"{inspect.getdoc(_function)}\n\n{_parser.format_help()}"
 
 
 # -- local values in the code of a line ------------------------------------------------

@@ -252,7 +252,7 @@ class CallWhenDone:
     This implements the callbacks of results. `is_done` is checked at once, and then whenever a
     task of the `submissions` ends, in the thread that receives the client's messages. If
     `pump`, the client's message loop, is given, the function is also called when the connection
-    ends, so that nobody waits for ever.
+    ends, so that nobody waits forever.
     """
 
     def __init__(

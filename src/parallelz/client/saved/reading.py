@@ -221,6 +221,9 @@ def load(
     >>> parallelz.load("sizes")  # also in another program, after the cluster has stopped
     [1, 2, 3]
 
+    Here ``rc`` is a `Client`. Only the maps of a balanced view take ``save_as``; to keep the
+    results of `parallelz.map`, give it ``cache=True``.
+
     This function does not wait for unfinished items. To wait for them, connect to the cluster
     and call ``rc.get_result(name).get()``.
 

@@ -95,10 +95,10 @@ class LoadBalancedView(TypedView):
 
     Attributes
     ----------
-    after
+    after : str, AsyncResult, Iterable, Dependency or None
         A task starts only after these tasks have succeeded. Give a task id, an `AsyncResult`,
         or a collection of these. With a `Dependency`, a task can also wait for a failure.
-    follow
+    follow : str, AsyncResult, Iterable, Dependency or None
         This works like `after`, and the task also runs on an engine that ran one of these
         tasks.
     timeout : float or None
@@ -107,7 +107,8 @@ class LoadBalancedView(TypedView):
         A failed task runs again up to this many times, on another host or engine if there is
         one. The default is 0.
     retry_delay : float
-        The first retry waits for this many seconds. The delay doubles with each retry.
+        The first retry waits for this many seconds, and the delay doubles with each retry. By
+        default, there is no delay.
     max_runtime : float or None
         A task that runs for longer than this many seconds is stopped. The time that its data
         takes to reach the engine counts, too. None or 0 means no limit.

@@ -67,8 +67,8 @@ class Dependency(set[str]):
     def add(self, task: object) -> None:
         """Add a task to those that this dependency waits for.
 
-        Unlike ``set.add``, this takes an `AsyncResult` as well as an id, and adds the ids of all
-        its tasks.
+        Unlike ``set.add``, this takes an `AsyncResult` as well as an id, and adds the ids of
+        all its tasks.
         """
         super().update(task_ids_of(task))
 

@@ -174,7 +174,8 @@ class DirectView(View):
         >>> dv.apply_sync(lambda: a * b)
         [6, 6]
 
-        For one variable, ``dv["a"] = 2`` does the same, and always waits.
+        For one variable, ``dv["a"] = 2`` does the same, and always waits. From then on, tasks
+        on these engines read this ``a``, even if your program has a global ``a`` of its own.
 
         Guide: docs/direct.md#variables
 

@@ -426,7 +426,8 @@ class View(ABC):
         Parameters
         ----------
         f
-            The function to call. The global variables that it reads are sent with it.
+            The function to call. The global variables that it reads are sent with it, but one
+            that you have set on the engine, as with ``push``, overrides yours.
         *args, **kwargs
             All of these go to `f`. To set an option such as ``retries``, use `with_flags`.
 
@@ -452,7 +453,8 @@ class View(ABC):
         Parameters
         ----------
         f
-            The function to call. The global variables that it reads are sent with it.
+            The function to call. The global variables that it reads are sent with it, but one
+            that you have set on the engine, as with ``push``, overrides yours.
         *args, **kwargs
             All of these go to `f`. To set an option such as ``retries``, use `with_flags`.
 
@@ -945,7 +947,7 @@ class View(ABC):
         ----------
         f
             The function to call for each item. The global variables that it reads are sent with
-            it.
+            it, but one that you have set on the engine, as with ``push``, overrides yours.
         *sequences
             Pass one sequence for each argument of `f`, as for Python's own ``map``.
         progress

@@ -49,7 +49,7 @@ DELAY_S = 0.25  # most results that other tasks need are dropped sooner
 URGENT_COUNT_MAX = 4  # copies at a time for which the program waits
 
 FINISH_NOTICE_S = 3.0
-FINISH_STALL_S = 60.0  # a lost result may wait for ever for an engine that computes it again
+FINISH_STALL_S = 60.0  # a lost result may wait forever for an engine that computes it again
 
 logger = logging.getLogger(__name__)
 

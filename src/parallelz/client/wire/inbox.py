@@ -293,7 +293,7 @@ class Inbox:
         """Return the unanswered requests, to send them again to a restarted controller.
 
         The new controller has never seen them, so the threads that wait for their answers would
-        otherwise wait for ever. This covers only the requests that travel on the link for
+        otherwise wait forever. This covers only the requests that travel on the link for
         urgent messages.
         """
         with self._registration:
@@ -306,7 +306,7 @@ class Inbox:
     def give_up(self, reason: str) -> None:
         """Fail all unfinished tasks as lost, because the controller has died and cannot return.
 
-        A killed controller sends no goodbye, so the user would otherwise wait for ever.
+        A killed controller sends no goodbye, so the user would otherwise wait forever.
         `reason` becomes the text of the errors, also for later calls.
         """
         self._lose(reason, is_last=True)
@@ -315,7 +315,7 @@ class Inbox:
         """Record that the controller is gone, so that later calls raise an error with `reason`.
 
         `is_last` says that no more results can arrive. Then all unfinished tasks fail as lost,
-        so that nobody waits for them for ever.
+        so that nobody waits for them forever.
         """
         self.pump.is_abandoned = True
         self._loss = self.pump.obstacle or reason

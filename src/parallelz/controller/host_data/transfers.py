@@ -414,7 +414,7 @@ class Transfers:
     def _forgive(self, now_s: float) -> None:
         """Forget after a while which hosts were unreachable or full, so they are tried again.
 
-        Otherwise one failure would send their large data through the controller for ever.
+        Otherwise one failure would send their large data through the controller forever.
         """
         sites = self.locations.sites.values()
         if 0.0 < self._retry_s <= now_s:

@@ -42,6 +42,9 @@ def rng() -> Generator:
     runs it. Without a seed, and outside tasks, each process has one generator, which draws
     different numbers in each run.
 
+    The seed also covers the plain functions of ``random`` and ``numpy.random``, so code that
+    calls ``np.random.rand()`` needs no change.
+
     Guide: docs/functions.md#random-numbers
 
     Returns

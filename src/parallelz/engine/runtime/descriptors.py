@@ -1,7 +1,7 @@
 """Captures what programs and C libraries write to the file descriptors 1 and 2.
 
 They write to files in memory. Pipes would not do: a library that holds the GIL would fill one
-and wait for ever, and its last words would be lost if it ends the engine. The supervisor has
+and wait forever, and its last words would be lost if it ends the engine. The supervisor has
 the files, too, and quotes those words. A zero byte separates the text of different tasks.
 """
 

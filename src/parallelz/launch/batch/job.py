@@ -37,8 +37,8 @@ DrainPeriod = Annotated[
 ResubmitLimit = Annotated[
     int,
     Option(
-        "a job that ends while tasks wait is replaced, until this many replacements in a row"
-        " have failed or finished no task; with 0, no job is replaced"
+        "a job that ends while tasks wait is replaced, unless more than this many jobs in a"
+        " row have failed or finished no task; with 0, no job is replaced"
     ),
 ]
 

@@ -280,7 +280,7 @@ def _remedy_for(reason: str) -> str:
 
     `reason` is what ``squeue`` gives for the wait, such as ``PartitionTimeLimit``. Slurm
     accepts a job that exceeds such a limit and keeps it queued, so without this advice the user
-    would wait for ever.
+    would wait forever.
     """
     if _LIMIT_OF_A_JOB.fullmatch(reason):
         return "Ask for less in each job"

@@ -96,7 +96,7 @@ def using(
     -------
     ContextManager
         Use it in a ``with`` statement, or as the decorator of a function. The call alone starts
-        nothing.
+        nothing, and ``as`` gives None.
     """
     return _Using(client, cluster_options)
 

@@ -138,7 +138,7 @@ def packed_answers(questions: bytes, own_cwd: str) -> bytes:
     try:
         cwd, asked = marshal.loads(questions)
         return marshal.dumps(Answers(cwd or own_cwd).to(asked), 2)
-    except Exception as error:  # noqa: BLE001 - the client must not wait for ever
+    except Exception as error:  # noqa: BLE001 - the client must not wait forever
         return marshal.dumps(f"{type(error).__name__}: {error}", 2)
 
 

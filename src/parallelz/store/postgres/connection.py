@@ -46,7 +46,7 @@ class NoAnswer(psycopg.OperationalError):
 class Connection(psycopg.Connection[tuple[Any, ...]]):
     """A connection to PostgreSQL that stops waiting for the server after `timeout_s`.
 
-    Otherwise a server that hangs would block the history for ever. After a timeout, the
+    Otherwise a server that hangs would block the history forever. After a timeout, the
     connection closes and raises `NoAnswer`.
     """
 
@@ -77,7 +77,7 @@ class Connection(psycopg.Connection[tuple[Any, ...]]):
 def _limited(gen: PQGen[T], timeout_s: float) -> PQGen[T]:
     """Run `gen`, a database operation of psycopg; raise TimeoutError after `timeout_s`.
 
-    Without this, a server that does not answer would block the history for ever.
+    Without this, a server that does not answer would block the history forever.
     """
     deadline_s = time.monotonic() + timeout_s
     try:

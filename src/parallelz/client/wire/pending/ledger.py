@@ -371,7 +371,7 @@ class Ledger:
             place += count
 
     def end_all(self, reason: str) -> None:
-        """Fail all unfinished tasks as lost, so that nobody waits for them for ever.
+        """Fail all unfinished tasks as lost, so that nobody waits for them forever.
 
         `reason` becomes the text of their errors.
         """
