@@ -358,7 +358,7 @@ def test_each_launcher_with_options_has_a_section_and_is_named() -> None:
 
 def test_help_shows_type_and_default_of_options() -> None:
     shown = help_text("ipclusterz")
-    assert "--Cluster.engine_timeout=<Float>\n    Seconds within" in shown
+    assert "--Cluster.engine_timeout=<Float>\n    The controller and its" in shown
     assert "    Default: 'leastload'" in shown
 
 
