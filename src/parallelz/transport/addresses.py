@@ -176,6 +176,9 @@ def _reserve(probe: socket.socket) -> None:
 def _numeric(ip: str) -> str:
     """Return the numeric form of an address or name, preferring IPv4.
 
+    Different names for one address can then be compared, and the result shows whether a socket
+    needs IPv6.
+
     Raises
     ------
     OSError

@@ -257,6 +257,9 @@ class Arena:
         """Return a file of shared memory with room to append `nbytes`; None if there is none.
 
         Only one thread may append to it.
+
+        Many items or results of a map share one such file, so that each does not need a file of
+        its own.
         """
         with self._lock:
             held = self._packing
@@ -372,6 +375,9 @@ class Arena:
         """Whether the directory is on a file system in memory (tmpfs), and not on a disk.
 
         Its size does not tell, because a container's /dev/shm may be larger than the memory.
+
+        The answer decides how much of the free space may be used: a share of a tmpfs is left
+        free, whereas other files may fill a disk to any degree.
         """
         return mount_of(self._directory).type == "tmpfs"
 

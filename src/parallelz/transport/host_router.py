@@ -108,7 +108,11 @@ class HostRouter:
                 return
 
     def line_of(self, arrival: Arrival) -> Line:
-        """Return the connection on which a message came, and the role whose key it used."""
+        """Return the connection on which a message came, and the role whose key it used.
+
+        The controller needs these to match reports of broken connections to peers, and to check
+        that a peer uses the key of its own role.
+        """
         if arrival.frame is not None:
             return self._zmq.line_of(arrival)
         line = self._unix.by_id.get(arrival.routing_id)

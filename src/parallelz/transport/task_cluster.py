@@ -58,6 +58,9 @@ def note_cluster(info: ConnectionInfo, engine_file: Path | None) -> None:
 def client_file_of_task() -> Path | None:
     """Return the client's connection file of the cluster of this task; None outside tasks.
 
+    With this, ``Client()`` without arguments in a task connects to the cluster that runs the
+    task.
+
     Raises
     ------
     ConnectionFileError

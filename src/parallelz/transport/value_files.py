@@ -191,6 +191,9 @@ class ValueFiles:
 
         Otherwise return a descriptor that locks it, as `claim` does. `bytes_max` is the limit
         for values in memory.
+
+        The depot needs this to go on storing values after something has deleted its directory,
+        as systemd does at a logout.
         """
         if all(os.path.lexists(self.directory / name) for name in ("id", "used", *_TIERS)):
             return None
@@ -239,6 +242,9 @@ class ValueFiles:
         """Lock the file with the usage, and yield its numbers as a list to be changed.
 
         They are the limit of memory, the bytes in memory, and the bytes on disk.
+
+        The processes that store values on this host share these numbers, which decide whether a
+        new value still fits into memory.
         """
         with open(self._used, "r+b", buffering=0) as file:
             lock(file.fileno())

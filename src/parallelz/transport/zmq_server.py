@@ -149,7 +149,11 @@ class Router:
             count_max -= 1 + piece_count_of(buffers) if buffers else 1
 
     def line_of(self, arrival: Arrival) -> Line:
-        """Return the connection on which a message came, and the role whose key it used."""
+        """Return the connection on which a message came, and the role whose key it used.
+
+        The caller needs these to `admit` the connection once its peer has authenticated, and to
+        check that the peer uses the key of its own role.
+        """
         assert arrival.frame is not None
         key = ""
         with contextlib.suppress(zmq.ZMQError):  # lines without a key have no such property

@@ -70,6 +70,9 @@ def is_plain(kind: type, own_modules: Container[str]) -> bool:
 
     That holds for built-in containers and the classes in `own_modules`, but not for a numpy
     array, for example.
+
+    If so, a module's snapshot can find changes in an instance by comparing its parts. Otherwise
+    it has to treat the instance as a whole.
     """
     return (
         kind in _FIELDS
@@ -121,6 +124,9 @@ def read(holder: Any, place: Place) -> Any:  # noqa: ANN401 - any object
     """Return one attribute or item of `holder`, or `Absent` if it is missing.
 
     `place` says which, as in ``(ATTRIBUTE, "N")``. For `ALL`, return a tuple of the content.
+
+    This gives the present value of a place in a module's data, to compare it with a recorded
+    one or to save it before it is overwritten.
     """
     kind, key = place
     if kind == CONTENT:
@@ -137,6 +143,9 @@ def write(holder: Any, place: Place, value: Any) -> None:  # noqa: ANN401 - any 
 
     This bypasses ``__setattr__`` and ``__setitem__``, so it also works on a frozen dataclass.
     For a dict, writing `ALL` only changes the order of the keys.
+
+    A worker uses this to apply the program's changes to its own copy of a module, and to undo
+    them.
     """
     kind, key = place
     if kind == CONTENT:

@@ -171,6 +171,9 @@ class Node:
 
         Pass the same `readings` for many nodes, so that a checksum that they share is computed
         only once.
+
+        This detects changes inside an object that is not compared part by part, such as a numpy
+        array, so that workers can get the new content.
         """
         value = self.value
         if self.checksum is None or value is Gone:
@@ -505,6 +508,9 @@ def node_of(value: object) -> Node | None:
 
     Only objects that could then be reached from one of the user's own modules have such a
     record.
+
+    The record is needed to find out what the program has changed in the object since, which
+    workers would not get by importing the module.
     """
     node = nodes.get(id(value))
     return node if node and node.value is value else None
@@ -514,6 +520,9 @@ def snapshot_of(name: str) -> Snapshot | None:
     """Return the record of a module's variables from the end of its import.
 
     The result is None if the module is not imported, or is not one of the user's own.
+
+    Comparing the record with the live module shows what the program has changed, which workers
+    would not get by importing the module.
     """
     spec = places.instance_dict_of(sys.modules.get(name)).get("__spec__")
     return getattr(spec, "parallelz_snapshot", None) or None
@@ -591,6 +600,9 @@ def nodes_in(value: object) -> list[Node]:
 
     Each record tells what one object held when the import of the user's module ended.
     Functions, classes and modules are left out, and so are objects without a record.
+
+    With these, a caller can tell whether a change concerns any part of a variable's value,
+    however deeply it is nested.
     """
     found: dict[Node, None] = {}
     waiting = [value]
@@ -608,6 +620,9 @@ def find(path: Path) -> object:
 
     For example, ``("config", (ATTRIBUTE, "options"))`` gives the original ``config.options``.
     The module is imported if necessary. Raise LookupError if there is no such object.
+
+    The changes that a map sends name a module's objects by such paths, so that a worker can
+    find its own copies of them.
     """
     if path[0] not in sys.modules:
         __import__(path[0])

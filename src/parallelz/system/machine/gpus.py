@@ -66,7 +66,10 @@ class Gpus(NamedTuple):
 
 
 def usable_gpus(environ: Mapping[str, str] = os.environ) -> Gpus:
-    """Return the GPUs that the user or a batch system has chosen, or else those of the host."""
+    """Return the GPUs that the user or a batch system has chosen, or else those of the host.
+
+    These are the GPUs that are divided among engines which ask for one.
+    """
     intel = _listed(environ, INTEL)._replace(variables=(INTEL,))
     for name in (HIP, CUDA, ROCR):
         if name in environ:

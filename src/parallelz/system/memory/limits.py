@@ -36,7 +36,11 @@ def physical_bytes() -> int:
 
 
 def usable_memory_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
-    """Return the memory of this host, or the limit of the enclosing job or container."""
+    """Return the memory of this host, or the limit of the enclosing job or container.
+
+    Default limits, such as that for large values in memory, are derived from this, and messages
+    about a lack of memory quote it.
+    """
     physical = physical_bytes()
     job_bytes = job_memory_bytes(os.environ) or physical  # many sites do not enforce it
     return min(physical, job_bytes, *(limit for limit, _, _ in _limits(root, membership)))
@@ -46,6 +50,9 @@ def available_bytes(root: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     """Return how much more memory fits on this machine and into all enclosing cgroups.
 
     Cached files count as free, because the kernel drops them. Shared memory does not.
+
+    Engines report this to the controller, and it is used to notice that memory is running
+    short.
     """
     try:
         left = _available_on_machine()

@@ -81,6 +81,9 @@ def private_view(file: OpenedFile, start: int, nbytes: int) -> tuple[memoryview,
     Writes stay in this process. The view is read-only if the system refuses to promise the
     memory for a copy of each page.
 
+    An array that maps a file is rebuilt this way in another process, so that its data need not
+    be sent.
+
     Raises
     ------
     FileNotFoundError

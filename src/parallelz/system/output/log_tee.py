@@ -27,6 +27,9 @@ def copy_log(path: Path, *names: str) -> None:
     """Copy the records of these loggers to a file; without a name, those of all loggers.
 
     If the file cannot be written, this logs a warning, and the process can still run.
+
+    This implements ``--log-file``, so that the events of a controller or of engines can be read
+    later, and not just in the terminal.
     """
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)

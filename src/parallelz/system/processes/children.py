@@ -226,6 +226,9 @@ def keep_by_pid(process: subprocess.Popen[bytes]) -> int:
     """Take a child over from `subprocess`, and return its pid, for a later call of `reap`.
 
     Until then, the system does not reuse the pid.
+
+    The supervisor can then treat the children that it has spawned like those that it has
+    forked.
     """
     if sys.platform == "win32":
         _by_pid[process.pid] = process

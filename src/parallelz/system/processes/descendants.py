@@ -97,6 +97,9 @@ def latest_pid() -> int:
     """Return the pid that was given out last; 0 if the system does not say.
 
     If two calls return the same pid, no process has started on this host in between.
+
+    An engine uses this to tell whether a process is older than the running task, when the start
+    times are too coarse for that.
     """
     try:
         return int(_read("loadavg").split()[-1])
@@ -140,6 +143,9 @@ class ProcessTree:
     """Lists the processes of this host once, so that the descendants of any can be looked up.
 
     `processes` maps each pid to its description. Later starts and exits are not reflected.
+
+    This is needed to measure, pause or end a process together with the programs that it has
+    started.
     """
 
     def __init__(self) -> None:
@@ -265,6 +271,8 @@ def memory_of(pid: int, family: Iterable[Process] = ()) -> int:
     Shared memory counts.
 
     Pages of mapped files do not count, because the system takes them back when it needs to.
+
+    This figure is reported as an engine's memory use, and is checked against its memory limit.
     """
     nbytes, now_s = resident_bytes(pid), clock()
     for process in family:
@@ -291,6 +299,9 @@ class UsageMeter:
 
         The CPU use is in percent of one core since the last call, and None at the first call. A
         process that cannot be read is left out.
+
+        These figures show the user how busy each engine is, including the programs that its
+        tasks run.
         """
         if not pids:
             return {}

@@ -55,6 +55,8 @@ class SharedCounter:
     The count is the position of a file descriptor, which the kernel moves atomically. So there
     is no lock that a killed process could leave locked.
 
+    The forked workers of a map use it to claim their next tasks, without asking the program.
+
     Attributes
     ----------
     increment
@@ -112,6 +114,9 @@ def terminate_group_at_eof(reader: int) -> None:
     """Have the kernel send SIGTERM to this process's group when a pipe has lost its writer.
 
     That needs no thread, so it works while a call holds the GIL. Nobody may write to the pipe.
+
+    A forked worker of a map uses this to end, together with its subprocesses, when the program
+    dies. It has an effect only on Linux.
     """
     if sys.platform == "linux":
         with contextlib.suppress(OSError):  # a sandbox such as gVisor may refuse

@@ -106,7 +106,11 @@ _files_at_fork: set[tuple[int, int]] = set()
 
 
 def _is_debugged() -> bool:
-    """Return whether `os.fork` is wrapped. debugpy does that to connect each new process."""
+    """Return whether `os.fork` is wrapped. debugpy does that to connect each new process.
+
+    If so, `fork` notes the descriptors that the debugger opens in the child, because they must
+    stay open when the inherited ones are closed.
+    """
     return FORKS_SAFELY and type(vars(os)["fork"]) is not BuiltinFunctionType
 
 
@@ -308,6 +312,9 @@ def receive_files(
 
     The other process sends it with `send_files`. At most `bytes_max` bytes and `count_max`
     descriptors are received.
+
+    The fork server gets its requests this way, together with the files that the new process
+    needs.
     """
     if sys.platform == "win32":
         raise _no_forks()

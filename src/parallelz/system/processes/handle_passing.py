@@ -47,7 +47,11 @@ def send_handle(line: Connection, handle: int) -> None:
 
 
 def receive_handle(line: Connection) -> int:
-    """Return this process's duplicate of the descriptor that `send_handle` has sent."""
+    """Return this process's duplicate of the descriptor that `send_handle` has sent.
+
+    A worker needs this when it unpickles an object that holds a descriptor, whose number is
+    valid only in the sending process.
+    """
     from multiprocessing import reduction
 
     if sys.platform == "win32":

@@ -34,6 +34,9 @@ def thread_count() -> int:
     """Count the threads of this process, including those that compiled libraries have started.
 
     Threads that are known to do no harm to a fork, such as those of ZeroMQ, are left out.
+
+    A fork lacks the other threads and could wait for one forever, so this is checked before
+    forking.
     """
     return len(list(_threads()))
 
@@ -103,8 +106,11 @@ def _threads(pid: int | str = "self") -> Iterator[Path]:
 def owner_of_threads(libraries: Mapping[str, str]) -> str:
     """Return the first of these libraries that has a thread; "" if none has.
 
-    Most threads have no name, but their stacks contain return addresses in their library.
-    A thread whose stack cannot be read may belong to any library.
+    Most threads have no name, but their stacks contain return addresses in their library. A
+    thread whose stack cannot be read may belong to any library.
+
+    This is checked before forking, because such a library could hang in a fork, which lacks its
+    threads.
 
     Parameters
     ----------

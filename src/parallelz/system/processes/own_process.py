@@ -31,6 +31,8 @@ def restart_with(variables: Mapping[str, str]) -> None:
     """Replace this process with a new run of its command, with more environment variables.
 
     Windows cannot do that, so there the variables are only set for child processes.
+
+    This is needed for a variable such as PYTHONHASHSEED, which Python reads only at its start.
     """
     if sys.platform == "win32":
         os.environ.update(variables)

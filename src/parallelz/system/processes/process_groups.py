@@ -60,7 +60,11 @@ def signal_group(leader: int, number: int) -> None:
 
 
 def lead_session() -> None:
-    """Start a new session, which detaches a newly forked process from the terminal."""
+    """Start a new session, which detaches a newly forked process from the terminal.
+
+    A background process then keeps running when the terminal closes, and the processes that it
+    starts can be found by their session.
+    """
     if sys.platform != "win32":
         os.setsid()
 
@@ -71,6 +75,9 @@ def session_of(leader: int, started: str) -> dict[int, str]:
     The leader may have exited. `started` is its own start time, from `process_started`.
 
     On Windows, they are the leader and its children, whose groups end with them.
+
+    This finds the processes that a launched program has left behind, so that they can be
+    killed.
     """
     found: dict[int, str] = {}
     if sys.platform == "win32" and (

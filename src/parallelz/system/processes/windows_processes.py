@@ -138,6 +138,9 @@ class Handle:
         """When the process has exited, close this handle and call a function in a thread.
 
         Each process gets a thread, because one wait takes only 64 handles.
+
+        Windows has no signal such as SIGCHLD, so this is how a process notices that its child
+        or its parent has exited.
         """
 
         def follow() -> None:

@@ -41,6 +41,9 @@ def running_together(values: Sequence[object]) -> Iterator[Callable[[int], objec
     other value, it returns the value.
 
     If the block raises an error, the unfinished ones are cancelled, and may clean up.
+
+    An engine uses this for the calls of an ``async def`` function in one chunk, so that their
+    waits overlap.
     """
     with _free_loop() as (loop, run):
         tasks: dict[int, Task[object]] = {}

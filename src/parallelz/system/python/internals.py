@@ -100,6 +100,9 @@ def attributes_in(reduction: object) -> dict[str, object]:
     code instead of by name.
 
     This checks the whole layout, so the caller may take the reduction apart afterwards.
+
+    The pickler needs them to adjust what is sent with the class, such as to leave out
+    attributes that workers should not get.
     """
     match reduction:
         case (
@@ -176,6 +179,9 @@ def stop_executors() -> None:
     """Stop idle executors, as Python does at its exit.
 
     If this Python lacks the private list of such hooks, `join_threads` stops them later.
+
+    A worker calls this before `finalize_worker`, whose finalizers would otherwise wait for
+    joblib's idle processes.
     """
     hooks = getattr(_module("threading"), "_threading_atexits", [])
     while hooks:
@@ -269,6 +275,10 @@ def note_changed_filters() -> None:
     """Tell `warnings` that its filters have changed, so that it forgets what it has shown.
 
     If this Python lacks the private function for that, use a way that is not thread-safe.
+
+    This is needed after the program's filters have been written directly into
+    ``warnings.filters`` on a worker, or they would not apply to a warning that was seen
+    earlier.
     """
     warnings = _module("warnings")
     if hasattr(warnings, "_filters_mutated"):
@@ -458,7 +468,11 @@ def number_worker(number: int) -> None:
 
 
 def finalize_worker() -> None:
-    """Run the finalizers of `multiprocessing`, which flush queues and end child processes."""
+    """Run the finalizers of `multiprocessing`, which flush queues and end child processes.
+
+    A worker calls this just before it exits, so that data which its tasks have put into queues
+    is not lost.
+    """
     with _needed_to("finish the workers of a Pool"):
         finalize = _module("multiprocessing.util")._exit_function
     finalize()
@@ -547,6 +561,9 @@ def as_if_spawning(duplicate: Callable[[int], object]) -> Iterator[None]:
     """Let locks and queues be pickled, which they allow only while a process is started.
 
     On Windows, they call `duplicate` to pass on their handles.
+
+    This is needed to send the locks and queues of ``multiprocessing`` to workers that are
+    running already.
     """
     with _needed_to("share a lock or a queue"):
         context = _module("multiprocessing.context")

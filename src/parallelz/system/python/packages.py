@@ -28,6 +28,9 @@ def package_listing() -> str:
     """Return a line with the name and version of each package installed on `sys.path`.
 
     Processes with the same packages get the same text. `versions_in` parses it.
+
+    Comparing listings shows whether an engine has other versions than the program, or whether
+    packages have changed since a kept cluster started.
     """
     lines: list[str] = []
     for folder in sys.path:

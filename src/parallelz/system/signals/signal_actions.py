@@ -26,6 +26,9 @@ def _system() -> tuple[Callable[[int, object, object], object], Callable[[], Any
     """Return C's function `sigaction`, and a function that creates an empty struct for it.
 
     Without it, as on Windows, all actions look like the default, and setting one does nothing.
+
+    It is needed to read and preserve handlers that C libraries have set, which Python's
+    ``signal`` module does not see.
     """
     try:
         import ctypes  # slow to import

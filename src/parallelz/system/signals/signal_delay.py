@@ -56,6 +56,9 @@ class SignalDelay:
     def hold(self, wake: Callable[[], object] = lambda: None) -> bool:
         """Start postponing signal handlers; return whether the caller must call `release`.
 
+        Call this before work that an exception from a handler, such as KeyboardInterrupt, must
+        not cut short, such as handling a message with a result.
+
         Parameters
         ----------
         wake

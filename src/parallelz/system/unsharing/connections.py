@@ -58,6 +58,9 @@ def connections_among(
     """Return the descriptors that are connections to servers, or pipes to other programs.
 
     The pipes and queues of `multiprocessing` are left out, because they are made to be shared.
+
+    A forked worker disconnects its copies of these, because several processes on one connection
+    would mix up their requests and replies.
     """
     files = [each for each in instances(objects, "io.FileIO") if "r" in each.mode]
     # If a question got through, the program would later read its answer.

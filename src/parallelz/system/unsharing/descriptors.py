@@ -170,6 +170,9 @@ def may_have_owner(fd: int) -> bool:
     The standard streams do not. Nor do inheritable pipes, which come from a shell or an editor,
     because Python opens its own descriptors as not inheritable. Inheritable regular files may,
     because HDF5 opens its files that way.
+
+    If one may, a map searches all of the program's objects before it forks, to find the files
+    and connections that workers must not share.
     """
     try:
         return fd > 2 and (not os.get_inheritable(fd) or stat.S_ISREG(os.fstat(fd).st_mode))

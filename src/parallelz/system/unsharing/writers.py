@@ -27,6 +27,9 @@ def plain_files(objects: Iterable[Any]) -> dict[io.FileIO, list[Any]]:
 
     Return a dictionary from each raw file to the list of its layers: the text wrapper, the
     buffer and the raw file itself, as far as they exist.
+
+    These files are flushed before a fork, so that workers do not write the buffered data again,
+    and when a worker ends, so that no data is lost.
     """
     found: dict[io.FileIO, list[Any]] = {}
     layers = (each for each in objects if type(each) in LAYERS)

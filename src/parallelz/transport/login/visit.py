@@ -202,6 +202,8 @@ class Visit:
         """Call a function on the other host that returns a socket; return a stream to it.
 
         This is for background threads, so it does not repeat a login that was refused.
+
+        A client's relay uses this to reach a remote controller through the SSH login.
         """
         stream = self._open(function, arguments, is_background=True)
         try:

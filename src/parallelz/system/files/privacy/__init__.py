@@ -51,6 +51,9 @@ def ignores_permissions(directory: Path) -> bool:
     """Return whether others can change even a new private directory in this one.
 
     That is so on Windows drives in WSL, and on some network shares.
+
+    When the cache refuses a directory that others can write to, this decides whether the error
+    advises another drive or other permissions.
     """
     try:
         probe = new_private_dir(".", directory)

@@ -41,6 +41,9 @@ def _is_group_of_pod(gid: int) -> bool:
     """Return whether this process runs in a pod of Kubernetes, and belongs to the group.
 
     Each start of a pod with an ``fsGroup`` opens all files of its volumes to that group.
+
+    `access_of` therefore does not count that group as other users, or the user's own files
+    would no longer pass as private.
     """
     return "KUBERNETES_SERVICE_HOST" in os.environ and gid in (os.getegid(), *os.getgroups())
 

@@ -92,6 +92,9 @@ def access_of(file: Path | int, *, follows_links: bool = True) -> Access:
     """Return who may use a file or directory, given its path or descriptor.
 
     Rights that a directory only hands down count, too: they apply without entering it.
+
+    Callers use this to check that a file is private before they trust its content or put
+    secrets there.
     """
     owner_at, list_at, descriptor = LPVOID(), LPVOID(), LPVOID()
     results = (byref(owner_at), None, byref(list_at), None, byref(descriptor))

@@ -51,6 +51,9 @@ def free_range(fd: int, start: int, end: int) -> None:
     """Give back the storage of a file's bytes from `start` to `end`, if the system can.
 
     The file keeps its size, so other processes may append to it meanwhile.
+
+    A reader calls this for the part that it has consumed, so that a file such as an engine's
+    captured output does not take ever more memory.
     """
     _ask(fd, _FSCTL_SET_ZERO_DATA, struct.pack("qq", start, end))
 
