@@ -254,7 +254,11 @@ class Membership:
             self.join(session, now_s)
 
     def _hold(self, hello: Hello, arrival: Arrival) -> None:
-        """Keep a peer's request to join (`hello`) until `open` is called, after a restart."""
+        """Keep a peer's request to join (`hello`) until `open` is called, after a restart.
+
+        The controller cannot admit peers while it is still restoring the history. New engines
+        may have to wait longer, while the peers from before the restart return.
+        """
         if len(self._held) < HELD_COUNT_MAX:
             self._held[arrival.routing_id] = arrival
         if hello.link == "bulk" and not hello.controller_id:  # tasks would come there

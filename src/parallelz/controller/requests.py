@@ -522,7 +522,10 @@ class Requests:
 
 
 class EngineUsage:
-    """The latest CPU and memory use of engines, which their supervisors measure on demand."""
+    """The latest CPU and memory use of engines, which their supervisors measure on demand.
+
+    The cluster's overview shows these numbers to users.
+    """
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions

@@ -536,6 +536,9 @@ class Tasks:
     ) -> None:
         """Tell the supervisor to end an engine, and to replace it if `restart` is set.
 
+        This carries out a client's request to shut down or restart an engine, and the
+        scheduler's decision to kill one.
+
         An engine without a supervisor gets the order itself. With `restart` it then crashes,
         after which a launcher replaces all MPI ranks. The other ranks get the order, too,
         because the engine's task may hold the GIL.

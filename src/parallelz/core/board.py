@@ -360,6 +360,9 @@ class Board:
     def postpone_limit(self, task_id: TaskId, delay_s: float) -> None:
         """Restart the time limit (`max_runtime`) of a placed task that cannot start yet.
 
+        The task's input data is still on its way to the engine, and that wait must not count as
+        running time.
+
         The limit then counts from `delay_s` seconds in the future.
         """
         task = self.tasks.find(task_id)
@@ -407,6 +410,9 @@ class Board:
 
     def recall(self, engine: Engine, batches: Iterable[Batch]) -> None:
         """Ask an engine to return tasks that it has not started.
+
+        This is needed, for example, to abort these tasks, to let more urgent ones go first, or
+        to move them to idle engines.
 
         The engine gets nothing new until it has answered, because returned tasks go first.
         """

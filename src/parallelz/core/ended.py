@@ -99,6 +99,8 @@ class EndedTasks:
     def add(self, number: int, engine_id: EngineId, *, ok: bool, count: int = 1) -> None:
         """Record that `count` consecutive tasks, from `number` on, have ended.
 
+        The scheduler forgets ended tasks, but a later task may still name one as a dependency.
+
         The engine and the outcome are remembered only for about the latest `DETAILS_COUNT_MAX`
         tasks.
         """
@@ -109,6 +111,9 @@ class EndedTasks:
 
     def mark(self, number: int, count: int = 1, code: int | None = None) -> None:
         """Record that `count` consecutive tasks, from `number` on, have ended.
+
+        The scheduler forgets ended tasks, so it needs this record to recognize one that is
+        submitted again or named as a dependency.
 
         `code` is twice the engine's id, plus 1 for a success. Without it, the engine and the
         outcome are not stored.

@@ -190,6 +190,9 @@ class PastEnd(Item, frozen=True):
 class EndsFound(Item, frozen=True):
     """The history's answer to the question how some tasks have ended (`LookUpTasks`).
 
+    The scheduler asks because a new task depends on tasks that it does not know, or has
+    forgotten. The answer decides whether that task can run.
+
     The history does not know the tasks that are missing in `ends`.
     """
 

@@ -49,7 +49,11 @@ class Shares:
         return used_s
 
     def serve(self, session_id: SessionId, expected_s: float) -> None:
-        """Add the expected duration of a placed task to the engine time of its client."""
+        """Add the expected duration of a placed task to the engine time of its client.
+
+        The client that has used the least time is served first, so this lets other clients have
+        their turn even before the task has finished.
+        """
         used_s = self._used_s.get(session_id, self._present_s)
         if used_s > self._present_s:
             self._present_s = used_s
@@ -67,6 +71,9 @@ class Shares:
 
     def forget(self, session_id: SessionId) -> None:
         """Forget how much engine time a client has used.
+
+        This is called when the client is gone, so that the records of past clients do not pile
+        up.
 
         If it still has tasks waiting, it continues level with the client that was served last.
         """

@@ -29,7 +29,8 @@ class _Meeting:
     """The large inputs that exist so far for a waiting task, and the host that collects them.
 
     `site` is that host, once it is chosen. `unsent` has the inputs that are not queued for it
-    yet, and `nbytes` the size of the inputs by the host that computed them.
+    yet, and `nbytes` the size of the inputs by the host that computed them. Collecting them
+    while the other inputs are still being computed lets the task start sooner.
     """
 
     def __init__(self) -> None:
@@ -81,7 +82,8 @@ class Gathering:
         """Choose the host on which the inputs of a waiting task are collected.
 
         It is the host that will have most of their bytes anyway. If there is none, it is the
-        host that collects for the fewest tasks per engine.
+        host that collects for the fewest tasks per engine. Sending inputs there while the
+        others are still being computed lets the task start sooner.
         """
         nbytes, sites = meeting.nbytes.copy(), self._locations.sites
         engines = self._roster.lane_of(task).engines.values()
@@ -109,6 +111,9 @@ class Gathering:
 
     def advance(self, changed: Iterable[str], has_room: Callable[[Site, int], bool]) -> None:
         """Delete the originals of inputs that have been copied, and order further transfers.
+
+        This moves the scattered inputs of a waiting task to one host while its other inputs are
+        being computed, so that it can start sooner.
 
         `changed` has the keys of the values whose copies have changed. `has_room` says whether
         a host can take so many more bytes.

@@ -54,6 +54,9 @@ class Record:
     def pause(self, least_s: float, now_s: float) -> None:
         """Keep the function's tasks off this engine or host for twice as long as last time.
 
+        This is for a place where the function keeps failing, so that a broken engine does not
+        fail one task after another, but is tried again later.
+
         The pause lasts at least `least_s` seconds, and at most `PAUSE_MAX_S`.
         """
         self.pause_s = min(max(2 * self.pause_s, least_s), PAUSE_MAX_S)
@@ -76,7 +79,8 @@ class Records:
     def is_beyond_chance(self, record: Record) -> bool:
         """Return whether an engine or host fails a function too often for mere bad luck.
 
-        Only failures of tasks that then succeeded elsewhere count.
+        Only failures of tasks that then succeeded elsewhere count. An engine or host that fails
+        too often is taken to be broken, and gets no tasks of that function for a while.
         """
         rate = (self.chance_count + 0.1) / (self.chance_count + self.ok_count + 1)
         return record.strike_count >= STRIKES_MIN and rate**record.strike_count < CHANCE_MAX
@@ -192,6 +196,8 @@ class Health:
         """Blame the engines and hosts on which a task had failed before it succeeded.
 
         Yield those that are now blamed more often than chance explains, each with its failures.
+        The later success suggests that the fault was not the task's. The caller sets the
+        yielded engines and hosts aside, so that they get no tasks of this function for a while.
         """
         for failure in task.failures:
             host = records.by_place.get(failure.host_id)

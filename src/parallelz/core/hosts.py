@@ -168,6 +168,9 @@ class Host:
     def owed_count_with(self, tasks: Iterable[Batch]) -> int:
         """Return how many engines must stay idle so that these tasks get their cores.
 
+        It decides whether another task fits on this host, and how many engines are kept free of
+        work.
+
         Unlike `owed_count`, this includes what the running tasks have reserved.
         """
         return -(-(self._booked_excess + self._excess(tasks)) // self.core_count)
@@ -175,7 +178,9 @@ class Host:
     def _excess(self, tasks: Iterable[Batch]) -> int:
         """Return how many cores these tasks need beyond those of their own engines.
 
-        The result is multiplied by the number of engines, so that it is a whole number.
+        The result is multiplied by the number of engines, so that it is a whole number. The
+        excess determines how many other engines of the host must stay idle while these tasks
+        run.
         """
         count, core_count = len(self.engines), self.core_count
         excess = 0
@@ -185,7 +190,11 @@ class Host:
         return excess
 
     def idle_engines(self) -> list[Engine]:
-        """Return the engines without tasks, even if another task has reserved their cores."""
+        """Return the engines without tasks, even if another task has reserved their cores.
+
+        The planner counts them to decide whether a task fits on this host now, along with the
+        engines that must stay idle for reserved cores.
+        """
         return [engine for engine in self.engines.values() if not engine.placed.count]
 
 
@@ -284,6 +293,8 @@ class Hosts:
 
     def book(self, task: Batch, engine: Engine, group: str) -> None:
         """Reserve the cores and memory of a placed task on the host of its engine.
+
+        This keeps later tasks from being placed on the same cores and memory.
 
         `group` names the tasks that count towards its `max_running`; it is "" without that
         limit.

@@ -194,6 +194,9 @@ class LiveTasks:
     def cut(self, batch: Batch, number: int, end: int) -> Batch:
         """Split a batch so that one consists of its tasks from `number` to before `end`.
 
+        Return that batch. The tasks of a batch share one state, so this is needed to abort or
+        move only a part of a map.
+
         Parameters
         ----------
         number

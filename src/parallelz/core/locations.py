@@ -281,6 +281,8 @@ class Locations:
     def add_reported_copy(self, value: Value, site: Site) -> None:
         """Note that `site` says it has a copy of a value.
 
+        Such reports are how a restarted controller learns where the large values are.
+
         If the site was told to delete that copy, the report may be outdated. It then counts
         only if no other copy exists.
         """
@@ -324,6 +326,9 @@ class Locations:
 
     def want(self, value: Value, target: Site) -> None:
         """Order a copy of a large value for `target`, unless it has or is fetching one.
+
+        This is needed when `target` must read the value, or must take it over from a host that
+        is full or leaving.
 
         Nothing happens if the value is lost.
         """

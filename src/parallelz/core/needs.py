@@ -91,6 +91,9 @@ ANY = Needs()
 def needs_of(batch: Batch) -> Needs:
     """Return which engines may run a batch: by id, labels, resources, refusals and host.
 
+    The result is the basis for choosing the queue in which the batch waits, and for checking
+    whether a given engine may take it.
+
     The cores and memory that its tasks reserve are not included.
     """
     options = batch.options

@@ -133,7 +133,11 @@ class _Wish(NamedTuple):
 
 
 def _wish(scheduler: Scheduler, lane: Lane, now_s: float) -> _Wish:
-    """Return how many more engines like the present ones the tasks in a queue could use."""
+    """Return how many more engines like the present ones the tasks in a queue could use.
+
+    The cluster's overview includes this, so that adaptive scaling can decide how many engines
+    to start.
+    """
     task, count, all_hosts = lane.queue.head(), lane.queue.count, scheduler.board.planner.hosts
     if task is None or lane.needs.engine_ids or (scheduler.roster.engines and not lane.engines):
         return _Wish()

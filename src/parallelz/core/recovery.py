@@ -249,6 +249,9 @@ class Recovery:
     def _held_in(self, session_id: SessionId, number: int, end: int) -> Iterator[Batch]:
         """Yield a client's batches that wait for the recovery, from `number` to before `end`.
 
+        These are the batches to release or end when the recovery after a controller restart is
+        over.
+
         A batch is split into single tasks if the client already has some of its results.
         """
         while number < end:

@@ -345,6 +345,9 @@ class Roster:
     def stop_expecting_actor(self, actor_id: TaskId) -> None:
         """End the reservation for an actor whose creating task has failed.
 
+        Otherwise the engine would be kept free of balanced tasks for an actor that will never
+        exist.
+
         The reservation stays if the engine has already reported the actor.
         """
         if actor_id in self._expected_actors:
@@ -668,7 +671,8 @@ class Roster:
         """Return whether an engine should get only a little work in advance for now.
 
         That is so if it has just had to give tasks back for more urgent ones, or if another
-        engine had to and `batch` is such urgent work.
+        engine had to and `batch` is such urgent work. A large supply would probably have to be
+        taken back again when the next urgent task arrives.
         """
         return now_s < self._contested_until_s and (
             now_s < engine.contested_until_s or self._comes_first(batch)
@@ -678,7 +682,8 @@ class Roster:
         """Return whether a batch is more urgent than the tasks that engines got in advance.
 
         It is if it is direct, has a higher priority, or has the same priority and another
-        client.
+        client. In that case, engines may be asked to give those tasks back, so that the batch
+        does not wait behind them.
         """
         if self._stocked_by is None:
             return False

@@ -43,6 +43,9 @@ class EarlyStops:
     ) -> None:
         """Keep a client's order to abort its tasks with numbers from `first` to before `end`.
 
+        An abort can overtake the submission of its tasks, which must then be aborted when they
+        arrive.
+
         With `engine_ids`, the order applies only to tasks for these engines.
         """
         only = None if engine_ids is None else frozenset(engine_ids)
@@ -56,6 +59,9 @@ class EarlyStops:
         self, number_end: int, source: SessionId, engine_ids: list[EngineId] | None
     ) -> None:
         """Keep a client's order to abort all of its tasks with numbers below `number_end`.
+
+        An order to abort everything can overtake submissions that are still on their way. These
+        tasks must be aborted when they arrive, but later ones must run.
 
         With `engine_ids`, the order applies only to tasks for these engines.
         """
@@ -118,6 +124,9 @@ class EarlyStops:
 
 def _masks(first: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the task numbers from `first` to before `end` as pairs of block and bit mask.
+
+    `EarlyStops` stores orders to abort in this form, so that an order for a large map takes
+    little memory.
 
     A block has `BLOCK_BITS` numbers. The numbers 1 and 2 give ``(0, 0b110)``.
     """

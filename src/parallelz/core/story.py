@@ -465,6 +465,8 @@ def start_in_s(
 ) -> float | None:
     """Return in how many seconds a task should start on one of these engines, or None.
 
+    The estimate is part of the answer when a user asks why a task is not running yet.
+
     `before` has the tasks that are queued ahead of it. None means that a duration is unknown.
     """
     free_s: list[float] = []
@@ -557,6 +559,9 @@ def _engine_state(engine: Engine, now_s: float) -> dict[str, object]:
 
 def why_stuck(scheduler: Scheduler, session_id: SessionId, now_s: float) -> str:
     """Return why no task of a client can run on the current engines, using one as an example.
+
+    A client that waits for its last tasks before the cluster stops uses this to give up and
+    warn, instead of waiting forever.
 
     Returns "" if one of them runs or may run later, also if that is not certain.
     """

@@ -88,7 +88,11 @@ class Saving:
         self.is_behind = self._waiting_bytes > BACKLOG_BYTES_MAX
 
     def ask(self, client: Session, message: AskSaved) -> None:
-        """Answer a client's request about a saved map, after all earlier results are saved."""
+        """Answer a client's request about a saved map, after all earlier results are saved.
+
+        The files of a map with ``save_as=`` are on the controller's host, which the client may
+        not reach itself.
+        """
         self._askers.append((client, message.request_id))
         self._put(message.data)
 

@@ -101,7 +101,11 @@ def _values_for(
 
 
 class _Draft:
-    """The content of a file for large arguments, while it is being collected."""
+    """The content of a file for large arguments, while it is being collected.
+
+    The file lets the tasks of a departed client survive a restart of the controller, because
+    the history does not keep such arguments.
+    """
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -314,7 +318,9 @@ class SpilledArguments:
     def take_results(self) -> list[tuple[str, Buffer]]:
         """Return the results that hosts had handed to an earlier controller, with their keys.
 
-        `load` finds them on the disk. Each is returned only once.
+        `load` finds them on the disk. Each is returned only once. A restarted controller
+        registers them as its own copies, so that they can still be fetched although their hosts
+        have left.
         """
         results, self._earlier_results = self._earlier_results, []
         return results
@@ -356,6 +362,9 @@ class SpilledArguments:
 
     def when_stored(self, client: SessionId, act: Callable[[str], None]) -> None:
         """Call `act` when all pending files are written.
+
+        This lets a departing client learn whether its tasks would survive a restart of the
+        controller without it.
 
         Its argument says why some of this client's data was not stored; "": all of it was.
         """

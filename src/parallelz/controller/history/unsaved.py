@@ -22,7 +22,8 @@ class Unsaved:
     """Delays the outcomes of tasks until their saved map is on the disk, keeping their order.
 
     Neither the client nor the history gets an outcome earlier, and the engine keeps it
-    meanwhile.
+    meanwhile. This applies to maps with ``save_as=``, so that a crash cannot leave a task
+    reported as finished while its result is still waiting to be saved.
 
     Parameters
     ----------

@@ -109,6 +109,8 @@ class Inputs:
     def ask(self, action: AskValues) -> None:
         """Get the results of finished tasks from their client, or else from the history.
 
+        This is needed when a task takes as inputs the results of tasks that have ended earlier.
+
         The scheduler is then told for each whether it is available.
         """
         missing: list[TaskId] = []

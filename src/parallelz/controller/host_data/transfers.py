@@ -267,6 +267,9 @@ class Transfers:
     def _read(self, reader: Site, question: ReadPiece) -> None:
         """Send `reader` a piece of a large value, or forward its request to the source.
 
+        This serves transfers that go through the controller, because it has the value itself,
+        fetches it, or relays it between two peers.
+
         If the transfer has no source now, the request is ignored, because a new order will
         follow.
         """
@@ -374,7 +377,11 @@ class Transfers:
     # -- sites that come and go --------------------------------------------------------------
 
     def depots(self) -> list[tuple[Site, Session]]:
-        """Return the connected processes that serve the large data of their hosts."""
+        """Return the connected processes that serve the large data of their hosts.
+
+        The controller goes through them to report how much data each host holds, and to find
+        hosts that are leaving and must hand their results over.
+        """
         sites = self.locations.sites
         return [
             (sites[name], peer) for name, peer in self._peers.items() if peer.role == "depot"

@@ -34,7 +34,8 @@ from parallelz.store.record import RecordItem
 class PendingAck:
     """The delayed acknowledgement of an envelope, and perhaps of some before it.
 
-    It is sent when `reasons_count` reaches 0, and all earlier ones on the link are sent.
+    It is sent when `reasons_count` reaches 0, and all earlier ones on the link are sent. Until
+    then the sender keeps the envelope, and would send it again to a restarted controller.
     """
 
     link: Link
@@ -165,6 +166,9 @@ class PendingAcks:
     def until_ended(self, link: Link, task_ids: Sequence[TaskId]) -> None:
         """Do not acknowledge the current envelope on `link` until these tasks have ended.
 
+        The sender keeps its submission or result meanwhile, and would send it again to a
+        restarted controller.
+
         If `task_ids` is a `TaskIds`, its tasks must be consecutive, and none may have ended
         yet.
         """
@@ -193,6 +197,9 @@ class PendingAcks:
 
     def hold_for_write(self, link: Link) -> PendingAck:
         """Delay the acknowledgement of the current envelope on `link`, and return a handle.
+
+        The sender keeps the envelope meanwhile, so a result that is not yet stored or delivered
+        survives a crash of the controller.
 
         Pass the handle to `until_written` or `release_one` to end the delay.
         """
@@ -345,6 +352,9 @@ class PendingAcks:
 
     def until_written(self, hold: PendingAck, target: int) -> None:
         """End one delay of the acknowledgement `hold` once the history has stored a record.
+
+        The sender must keep its message until then, because a crash of the controller would
+        lose the record.
 
         `target` is the number of the envelope that takes that record to the recorder.
         """

@@ -60,7 +60,10 @@ class Definition(NamedTuple):
 
     @property
     def nbytes(self) -> int:
-        """The size of the pickle and its buffers in bytes, without the data in `parts`."""
+        """The size of the pickle and its buffers in bytes, without the data in `parts`.
+
+        It helps to decide whether the function is small enough for the history to keep.
+        """
         return len(self.data) + sum(map(size_of, self.buffers))
 
     @property
@@ -429,6 +432,9 @@ class Sessions:
     def have_supervisors_reported(self, newcomers: Set[SessionId]) -> bool:
         """Return whether supervisors have reported all their engines, and these have returned.
 
+        A restarted controller waits for this, up to a time limit, before it releases the tasks
+        that it has held back, so that it does not repeat a task that an engine has already run.
+
         Before that report, a supervisor sends the last results of dead engines.
 
         Parameters
@@ -485,7 +491,8 @@ class Sessions:
         """Return the ids of the engines, grouped by the packages that they have reported.
 
         The key is the text `packages` with which an engine has introduced itself. Clients get
-        this when they connect.
+        this when they connect. They use it to warn if the engines have other versions of
+        packages than they do.
         """
         found: dict[str, list[EngineId]] = {}
         for engine_id, session in self.by_engine.items():

@@ -84,7 +84,11 @@ class Losses:
             loss.clients.discard(client)
 
     def next_deadline_s(self) -> float | None:
-        """Return when to check whether a loss can be recorded; None if there is no loss."""
+        """Return when to check whether a loss can be recorded; None if there is no loss.
+
+        The loss of an engine is recorded only after the fate of its tasks is stored, so that a
+        restart does not run them again. The controller wakes at this time to poll for that.
+        """
         return self._check_s if self._losses else None
 
     def check_timers(self, now_s: float, *, awaits_clients: bool) -> None:

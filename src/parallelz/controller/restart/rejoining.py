@@ -245,6 +245,9 @@ class Rejoining:
     def _keep_stray(self, link: Link, stray: _Stray, now_s: float) -> None:
         """Keep a result whose task is not known yet.
 
+        After a controller restart, a result can arrive before the client has submitted its task
+        again. Keeping it saves the task from running twice.
+
         The sender, which is the engine or its supervisor, keeps it as well until the end of the
         task is recorded.
         """
@@ -596,7 +599,9 @@ class Rejoining:
 def _without_arguments(task: RestoredTask) -> RestoredTask:
     """Return a copy of a started task without arguments, dependencies and retries.
 
-    It can receive the result of its running attempt, but must never start again.
+    It can receive the result of its running attempt, but must never start again. This is needed
+    after a controller restart, when an engine has the task, but the history lacks its function
+    or arguments and its client will not send them again.
     """
     options = task.options
     if options is not None:
