@@ -201,6 +201,9 @@ class ClusterFacts(msgspec.Struct):
     def is_that_of(self, socket_dir: str, owner_pid: int | None = None) -> bool:
         """Return whether this cluster file belongs to a particular cluster.
 
+        A later cluster may have the same id, and thus the same file. A process checks this so
+        that it does not join that cluster or remove its files.
+
         Parameters
         ----------
         socket_dir
@@ -405,6 +408,9 @@ def read_if_running(path: Path) -> ClusterFacts | None:
 def read_running(path: Path) -> ClusterFacts:
     """Read the file of a running cluster on this host.
 
+    This is for callers that want to control the cluster, such as `Cluster.from_file`, and so
+    must be able to reach its processes.
+
     Raises
     ------
     NoCluster
@@ -438,6 +444,9 @@ def other_clusters(path: Path) -> str:
     """Return a sentence that names the other running clusters of a profile, or "" if none.
 
     `path` is the cluster file of the cluster to leave out.
+
+    The sentence is shown in case the user has meant one of the others, or has forgotten that
+    they are running.
     """
     ids = set()
     for other in set(path.parent.glob("cluster*.json")) - {path}:
@@ -564,7 +573,11 @@ def _overwrite(path: Path, content: bytes) -> bool:
 
 
 def locked(profile_dir: Path, cluster_id: str = "") -> AbstractContextManager[None]:
-    """Prevent processes on all hosts from changing the files of a cluster in a block."""
+    """Prevent processes on all hosts from changing the files of a cluster in a block.
+
+    Hold this lock from reading the cluster file until writing or removing it, so that two
+    processes cannot claim the same id or overwrite each other's changes.
+    """
     name = settings.cluster_file(profile_dir, cluster_id).with_suffix(".lock").name
     make_private_dir(profile_dir / "pid", exist_ok=True)
     return file_locks.exclusive(profile_dir / "pid" / name)

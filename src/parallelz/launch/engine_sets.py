@@ -46,6 +46,9 @@ class EngineSets:
         """Return the set of engines with this id, or all sets for None, as a dict by id.
 
         Raise ClusterError if there is no such set.
+
+        This selects the engines when the user stops, restarts or signals them, with or without
+        naming a set.
         """
         if set_id is None:
             return self.by_id()
@@ -362,6 +365,9 @@ def check_request(
     """Raise ClusterError if a set of `engine_count` engines with these options cannot start.
 
     The resources of other hosts are not checked, because only the processes there can see them.
+
+    This starts nothing, so a cluster can refuse a bad request before it has processes to clean
+    up.
     """
     # A launcher checks its options when it is created, and does nothing else yet.
     engine_launcher(launcher)(

@@ -34,6 +34,9 @@ def exclusive(path: Path) -> Iterator[None]:
     """Lock a file for a block. The file is created if necessary, and stays.
 
     If the file system has no locks, this only excludes other processes on this host.
+
+    With this lock, processes take turns at changing a cluster's files, even from different
+    hosts.
     """
     with contextlib.ExitStack() as stack:
         descriptor = open_fd(path, os.O_RDWR | os.O_CREAT)

@@ -67,6 +67,9 @@ class Fork(Protocol):
 
         `arguments` are those of its command line, `log` is the descriptor for its output, and
         `fds` are further descriptors that stay open in it.
+
+        A local launcher uses this to save the time that a new Python would need for its
+        imports.
         """
         ...
 
@@ -77,6 +80,9 @@ class Fork(Protocol):
 
         `arguments` are those of its command line, `log` is the descriptor for its output, and
         `variables` are added to its environment.
+
+        A local launcher uses this so that the engines inherit the program's modules and
+        objects, instead of starting in a new Python.
         """
         ...
 
@@ -163,7 +169,11 @@ class Launcher(ABC):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
-        """Convert a launcher's options to its `Options`; raise ClusterError if invalid."""
+        """Convert a launcher's options to its `Options`; raise ClusterError if invalid.
+
+        The constructor calls this, so that the user learns of a wrong option before the
+        launcher starts anything.
+        """
         if cls.Options is not None:
             return to_options(cls.Options, launcher_options, cls.name)
         if launcher_options:
@@ -224,12 +234,19 @@ class Launcher(ABC):
         """Call `callback` in another thread when the launched processes have ended.
 
         If they have ended already, call it now.
+
+        This lets a caller react without waiting, for example to tell a client that its
+        controller is lost.
         """
         self._ended.add_done_callback(lambda _: callback())
 
     @abstractmethod
     def signal(self, signum: int) -> None:
-        """Send a signal to the controller or to each engine, unless they have ended."""
+        """Send a signal to the controller or to each engine, unless they have ended.
+
+        For example, a user can interrupt the engines' tasks with SIGINT this way, without a
+        connected client.
+        """
 
     @abstractmethod
     def terminate(self) -> None:
@@ -290,6 +307,9 @@ class Launcher(ABC):
         """Start monitoring the processes or jobs in `facts`, which another process has started.
 
         They may have ended already.
+
+        This rebuilds a launcher from the cluster file, so that a command such as
+        ``ipclusterz stop`` can control a cluster that it has not started.
         """
 
     def _has_started(self) -> bool:
@@ -497,6 +517,9 @@ def controller_launcher(name: str) -> type[LaunchedController]:
 
 def launcher_sections() -> dict[str, tuple[str, type[msgspec.Struct]]]:
     """Return all launchers that have options, by the names of their configuration sections.
+
+    This tells the code that reads configuration files which sections exist for launchers, and
+    how to check their values.
 
     Returns
     -------

@@ -100,7 +100,10 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def has_limits(self) -> bool:
-        """Whether the history has a limit of age, count or size, and so deletes old data."""
+        """Whether the history has a limit of age, count or size, and so deletes old data.
+
+        Without a limit, the recorder skips its periodic search for data to delete.
+        """
         return (self.max_age_s, self.max_count, self.max_bytes) != (None, None, None)
 
 

@@ -103,6 +103,9 @@ class OptionField(NamedTuple):
         """The type that a user may pass for this option; it may be wider than the stored one.
 
         For example, a size may be given as ``"2GB"``, but is stored as an int.
+
+        This type decides which values a configuration file may set, and how a value is
+        converted by default.
         """
         return self.option.accepts or self.type
 
@@ -119,7 +122,11 @@ class OptionField(NamedTuple):
 
     @property
     def written_default(self) -> object:
-        """The option's default as a user would write it, such as ``"1GB"`` for 10**9 bytes."""
+        """The option's default as a user would write it, such as ``"1GB"`` for 10**9 bytes.
+
+        Help texts show this form, so that users can read it and copy it into their
+        configuration.
+        """
         if self.option.convert in (to_size, to_allowance) and isinstance(self.default, int):
             return size_text(self.default).replace(" ", "")
         return list(self.default) if isinstance(self.default, tuple) else self.default
@@ -281,6 +288,9 @@ def from_json(text: str, options_type: type[T]) -> T:
     """Return a struct of `options_type` from the JSON object that `to_json` has written.
 
     The options that `text` does not mention keep their defaults.
+
+    This is how a process, such as the controller, recovers the options that its launcher has
+    handed to it as text.
     """
     changes = msgspec.json.decode(text)
     return options_type(

@@ -127,6 +127,9 @@ def signal_number(name: str) -> int:
     """Return this system's number for a signal's name, such as "SIGUSR1", or for its digits.
 
     Return 0 if this system lacks the signal; sending 0 to a process has no effect.
+
+    An engine or supervisor needs this when it is told to send a signal. Messages carry the
+    name, because the numbers differ between operating systems.
     """
     number = int(name) if name.isdecimal() else int(NUMBERS.get(name, 0))
     return number if _is_signal(number) else 0

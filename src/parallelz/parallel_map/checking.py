@@ -173,7 +173,8 @@ def chosen_items(total: int, count: int, cached: set[int]) -> list[int]:
 def _may_harm_program(value: object) -> bool:
     """Return whether an item's result is an error that makes it unsafe to run in the program.
 
-    The item may have crashed its worker, or exceeded a limit of time or memory.
+    The item may have crashed its worker, or exceeded a limit of time or memory. ``check=``
+    repeats some items in the program to compare their results, and skips such an item.
     """
     return isinstance(value, ParallelzError) and (
         not isinstance(value, RemoteError)

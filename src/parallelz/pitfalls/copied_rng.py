@@ -208,6 +208,9 @@ def _is_reached(path: _Path, function: object) -> bool:
 
     This is a guess from names. For ``model.sampler.rng``, the code must usually mention both
     ``sampler`` and ``rng``.
+
+    A generator that the function never uses needs no warning that tasks draw the same numbers
+    from their copies.
     """
     hops = list(zip(path.holders, path.attributes, strict=True))
     is_sampler = path.found.source is not path.found.generator

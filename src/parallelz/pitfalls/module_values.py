@@ -202,6 +202,8 @@ def _importing(value: ModuleValue) -> list[str]:
 
     These are its own module and those of the functions that read it, except the script and
     modules that are pickled by value. If there is none, engines get the program's value.
+    Otherwise they may miss a change that the program has made, and the warning about that
+    advises pickling these modules by value.
     """
     modules = {value.module, *value.readers}
     return sorted(

@@ -122,6 +122,9 @@ def _is_copied(value: object) -> bool:
     """Return whether a value is plain mutable data, whose changes stay inside one worker.
 
     An object of a library does not count, because changing it may write to a file.
+
+    If a function returns nothing and changes such a value, the user is warned that the
+    program's variable stays as it was.
     """
     if instances([value], *_TABLES):
         return True
@@ -206,6 +209,9 @@ def _writes_to_memory(use: _Use, files: OpenFiles | None) -> bool:
 
     That is a shelf or a `StringIO`. Without forks (`files` is None), it is also a text file
     that is open for reading and writing, because that arrives as a `StringIO`.
+
+    The program does not get what a task writes to such a copy, so the user is warned that data
+    may be lost.
     """
     file, words = use.value, use.facts.words
     if instances([file], "shelve.Shelf"):
@@ -225,7 +231,8 @@ def _is_of_library(value: object) -> bool:
 def _writes_to_buffer(use: _Use, files: OpenFiles) -> bool:
     """Return whether a function writes to a library's object that may buffer data for a file.
 
-    Such an object writes the rest when it is closed, but only the program closes its copy.
+    Such an object writes the rest when it is closed, but only the program closes its copy. The
+    user is therefore warned that the data of tasks may be lost or damaged.
     """
     if not _is_of_library(use.value):
         return False

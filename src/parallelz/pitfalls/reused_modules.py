@@ -72,6 +72,9 @@ def _naming_variables_of(functions: set[FunctionType]) -> set[str]:
     `functions` are a pool's initializer and its helpers. Any upper-case string in their code
     counts as a variable's name, and a module counts if its source has that name. If there is no
     such string, return all of the user's modules.
+
+    These modules are checked for stale data, because on reused engines they may still have what
+    they read for an earlier pool.
     """
     own = (each for each in functions if user_modules.is_own(each.__module__))
     names = [text for each in own for text in facts_of(each.__code__).texts if text.isupper()]
@@ -117,6 +120,9 @@ def _keeps_results(module: str, words: set[str], undone: set[FunctionType]) -> b
 
     `words` are the names that the initializer sets. `undone` are the initializer and its
     helpers, whose own assignments do not count, because the engine undoes them.
+
+    If a later pool on the same engines has another initializer, such a cache would be stale,
+    and the user gets a warning.
     """
 
     def inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module

@@ -61,6 +61,9 @@ def _will_be_seeded(frame: FrameType) -> bool:
 
     ``RandomState(1)`` and unpickling both draw entropy from the system first, and then replace
     it.
+
+    Such a generator looks unseeded at first, but must not cause the warning that a seeded task
+    is not repeatable.
     """
     code = frame.f_code
     has_arguments = code.co_code[frame.f_lasti + 1] > 0

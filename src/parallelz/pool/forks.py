@@ -185,6 +185,9 @@ class Forks:
         """Fork the controller with these command-line arguments, and return its pid.
 
         Its output goes to the descriptor `log`, and it inherits the descriptors `fds`.
+
+        A local pool or map starts faster this way than with a new Python, which would have to
+        import everything again.
         """
         return fork_program(partial(_run_controller, arguments), {1, 2, *fds}, log)
 
@@ -195,6 +198,9 @@ class Forks:
 
         It gets these command-line arguments and environment variables, and reports events to
         the file descriptor `log`.
+
+        Because the workers descend from the program, they inherit its modules and objects, as
+        those of `multiprocessing` do with "fork".
         """
         if self._has_forked and (library := library_with_threads()):
             raise ClusterError(f"new workers cannot be forked, because {library} runs threads")

@@ -69,6 +69,9 @@ def _chosen_method(context: object) -> str | None:
 
     That is "fork", "forkserver" or "spawn", from the argument `context` or else from
     `multiprocessing.set_start_method`. Python's own default does not count as a choice.
+
+    This helps decide whether workers are forks: a program that has asked for "spawn", for
+    example, must get new processes.
     """
     if name := method_of(context):
         return name

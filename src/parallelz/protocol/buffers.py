@@ -148,6 +148,8 @@ class MappedFile:
         """Return the bytes of buffers for one reader, who may change them.
 
         The system copies each page that is written (copy-on-write), so changes stay private.
+        That lets a task change an array in place, while other tasks read the same shared
+        memory.
         """
         mapping = self.mapped(mmap.ACCESS_COPY)
         return [self.part_of(mapping, ref) for ref in refs]
@@ -204,6 +206,9 @@ class MappedFile:
         """Return a buffer for the bytes at `ref` in this file, without reading or copying them.
 
         The file stays open as long as the buffer exists.
+
+        With such a buffer, a process can keep or forward large data from a message without
+        loading it into its own memory.
         """
         self._known_end = ref.offset + ref.nbytes
         return SharedBuffer(ref, self)
@@ -390,6 +395,9 @@ def copies_of(buffer: Buffer, bounds: Sequence[int]) -> Iterator[bytes]:
 
 def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryview]:
     """Return private, writable views of buffers.
+
+    They are needed for unpickling, so that a task can change an array in place without
+    affecting others that use the same data.
 
     Parameters
     ----------

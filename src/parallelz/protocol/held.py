@@ -105,6 +105,9 @@ def task_of(key: str) -> TaskId:
     """Return the id of the task whose large result a host holds under this key.
 
     A key is the task's id, a dot and a random secret.
+
+    With the id, the client and the controller can check whether the result is still needed
+    before they release it.
     """
     return TaskId(key.rpartition(".")[0])
 
@@ -143,6 +146,8 @@ def check_present(buffers: Iterable[Buffer]) -> None:
 
     It is LookupError if the data has stayed on another host, and MemoryError if it did not fit
     into the memory of a process on its way.
+
+    Call this before unpickling, so that a placeholder is not mistaken for the real bytes.
     """
     for buffer in buffers:
         if marker_in(buffer) is not None:

@@ -149,7 +149,11 @@ class BatchQueue:
             raise refusals[0]
 
     def signal(self, job_ids: Sequence[str], signame: str) -> None:
-        """Send a signal to those of the jobs that run now; raise QueueError if that fails."""
+        """Send a signal to those of the jobs that run now; raise QueueError if that fails.
+
+        This delivers a signal that the user sends to engines in batch jobs, for example SIGINT
+        to interrupt their tasks.
+        """
         # For a job that has not started, the command would hang, or end the job.
         jobs = self.ask(job_ids)
         running = [job_id for job_id, job in jobs.items() if job and job.state == "running"]

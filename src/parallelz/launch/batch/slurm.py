@@ -143,7 +143,8 @@ class Slurm(BatchSystem):
     def overriding_variables(self, script: str) -> set[str]:
         """Return the environment variables that would override the directives of a job script.
 
-        For example, sbatch prefers ``SBATCH_TIMELIMIT`` to ``#SBATCH --time``.
+        For example, sbatch prefers ``SBATCH_TIMELIMIT`` to ``#SBATCH --time``. These variables
+        are removed for the submission, so that the job gets what its script requests.
         """
         names = {"SBATCH_WAIT", "SBATCH_ARRAY_INX"}  # sbatch must submit one job, and return
         for line in re.findall(r"(?m)^#SBATCH(.*)$", script):
@@ -161,7 +162,11 @@ class Slurm(BatchSystem):
         return list(groups.values())
 
     def listed_id(self, job_id: str) -> str:
-        """Return a job's id without the name of its cluster: ``77`` for ``77;gpu``."""
+        """Return a job's id without the name of its cluster: ``77`` for ``77;gpu``.
+
+        Slurm's commands take and print the id in this form, and get the cluster as a separate
+        option.
+        """
         return job_id.partition(";")[0]
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
@@ -210,6 +215,9 @@ class Slurm(BatchSystem):
         """Return the id of the latest job whose script is `path`, or "" if there is none.
 
         `output` is what the command from `find_command` has printed.
+
+        This recovers the id of a job that Slurm has accepted although its submission has timed
+        out.
         """
         rows = (line.partition("|") for line in output.splitlines())
         return {script: job_id for job_id, _, script in rows}.get(path, "")
@@ -305,7 +313,10 @@ def _exit_code(state: str, told: str) -> int | None:
 
 
 def _bare(state: str) -> str:
-    """Return the first word of a job's state: ``CANCELLED`` for ``CANCELLED by 1000``."""
+    """Return the first word of a job's state: ``CANCELLED`` for ``CANCELLED by 1000``.
+
+    Slurm may append details, which would keep the state from matching the names that we know.
+    """
     return state.split("+")[0].split(" ")[0]
 
 

@@ -135,7 +135,11 @@ class JobSystem(ABC):
         return [list(job_ids)] if job_ids else []
 
     def listed_id(self, job_id: str) -> str:
-        """Return a job's id as the system's status command prints it; by default, `job_id`."""
+        """Return a job's id as the system's status command prints it; by default, `job_id`.
+
+        It is needed to find the job in that output, because the id from the submission may have
+        more parts, such as the name of a Slurm cluster.
+        """
         return job_id
 
     def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
@@ -205,6 +209,9 @@ class JobSystem(ABC):
         """Parse how a job ended from the output of one of the `end_commands`; None if unknown.
 
         If the output proves that the job has not ended, return its state.
+
+        This is needed when the queue no longer lists a job, to learn whether and why it has
+        failed.
         """
         return None
 
@@ -264,6 +271,9 @@ class BatchSystem(JobSystem):
         """Return the id of the latest job whose script is `path`, or "" if there is none.
 
         `output` is what the command from `find_command` has printed.
+
+        This recovers the id of a job that the system has accepted although its submission has
+        timed out.
         """
         return ""
 

@@ -219,7 +219,11 @@ def _brief(error: Exception, value: object) -> str:
 
 
 def _run(code: str, file: Path) -> Config:
-    """Run a Python file as traitlets does, but raise an error if an included one is missing."""
+    """Run a Python file as traitlets does, but raise an error if an included one is missing.
+
+    The file is a configuration file, and `code` is its text. The result has the settings that
+    it assigns to ``c``, which would otherwise silently lack those of the missing file.
+    """
 
     config = Config()
 

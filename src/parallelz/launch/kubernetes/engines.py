@@ -174,7 +174,11 @@ class KubernetesJob(BatchJobs):
     # -- what to tell ----------------------------------------------------------------------
 
     def take(self, job_id: str, job: Job) -> None:
-        """Store the current state of the Job, and what its pods printed if some have failed."""
+        """Store the current state of the Job, and what its pods printed if some have failed.
+
+        `BatchQueue` reports the result of its polls here. The output is saved now so that error
+        messages can quote it, even if the pods are gone by then.
+        """
         is_news = job != self._jobs[job_id] and not self.is_stopping
         if is_news and (job.state == "ended" or job.why):
             self._fetch_log()
@@ -184,6 +188,9 @@ class KubernetesJob(BatchJobs):
         """Return how each failed pod has ended, by pod name; {} if Kubernetes does not answer.
 
         Pods that Kubernetes has replaced are left out, unless `with_replaced` is True.
+
+        This adds details to messages that tell the user why pods do not run or engines are
+        missing.
         """
         read = functools.partial(self.system.failures, with_replaced=with_replaced)
         try:
@@ -297,6 +304,9 @@ def _with_failures(text: str, failures: Mapping[str, Job]) -> str:
     """Append to `text` how pods have failed, such as "a pod ended with exit code 1".
 
     Pods that have failed in the same way are named together.
+
+    The result goes into messages that tell the user why a Job is not running, or why engines
+    are missing.
     """
     ends = [
         f"a pod {how}" if count == 1 else f"each of {count} pods {how}"

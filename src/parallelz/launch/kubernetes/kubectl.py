@@ -219,7 +219,11 @@ def _failure(status: _Status) -> Job | None:
 
 
 def _obstacles(found: _Object) -> Iterator[str]:
-    """Yield the reasons why a pod is not running, or the message of an event."""
+    """Yield the reasons why a pod is not running, or the message of an event.
+
+    They tell the user why a Job is still waiting, for example because no node has room for its
+    pods.
+    """
     if found.kind == "Event":
         yield found.message
     for condition in found.status.conditions:

@@ -85,7 +85,11 @@ class LocalProcess(Launcher):
         return self._returncode if self._ended.done() else None
 
     def signal(self, signum: int) -> None:
-        """Send a signal to the launched process if it is running, but not to its children."""
+        """Send a signal to the launched process if it is running, but not to its children.
+
+        This is how a controller or supervisor is asked to exit. A supervisor then stops its
+        engines itself.
+        """
         if self.state == "running":
             with contextlib.suppress(ProcessLookupError):
                 send_signal(self.pid, signum)

@@ -231,6 +231,9 @@ class RecordReader:
         """Return the next unread entries of the file, and the offset at which they end.
 
         Return None if the first `size` bytes of the file hold no further complete entry.
+
+        The program reads a worker's results while the worker is still writing, so an incomplete
+        entry must wait for a later call.
         """
         start = self._position + _HEADER.size
         if start > size:
