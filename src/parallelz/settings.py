@@ -313,6 +313,9 @@ def history_keys(profile_dir: Path) -> list[Path]:
     """Return the files with the keys that sign a user's records in shared databases.
 
     The first file belongs to this profile and need not exist.
+
+    The signatures prove that this user has written a pickle in PostgreSQL, so that it is safe
+    to unpickle.
     """
     own = profile_dir / "security" / "history.key"
     profiles = (profile_dir, *profile_dirs())

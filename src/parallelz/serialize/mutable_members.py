@@ -80,7 +80,10 @@ def by_id(objects: Sequence[object]) -> Members:
 
 
 def of_classes(objects: Sequence[object], is_wanted: Callable[[type], object]) -> list[object]:
-    """Return the objects whose class is wanted, without a Python loop over them."""
+    """Return the objects whose class is wanted, without a Python loop over them.
+
+    This keeps the search for the mutable objects inside a large value fast.
+    """
     kinds = set(filter(is_wanted, set(map(type, objects))))
     return list(compress(objects, map(kinds.__contains__, map(type, objects)))) if kinds else []
 

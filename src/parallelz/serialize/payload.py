@@ -672,6 +672,10 @@ def is_bare(obj: object, simple: Set[type] = SIMPLE_TYPES) -> bool:
     """Return whether an object certainly has arrays only in plain lists, tuples and dicts.
 
     Such *bare* arrays arrive read-only. Objects of the `simple` types contain no arrays.
+
+    The caller chooses from this how to pickle the arrays: bare ones can share their memory
+    among readers, while those inside other objects must be writable, because methods may change
+    them.
     """
     return not _survey((obj,), _SEARCHED_DEPTH, simple) & _OTHERS
 

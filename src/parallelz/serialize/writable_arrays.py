@@ -64,6 +64,9 @@ def with_writable_arrays(obj: object) -> object:
 
     Only arrays that stand alone or in lists, tuples and dicts are replaced. Lists and dicts are
     changed in place.
+
+    Arrays usually arrive read-only, so that readers can share their memory. This is for code
+    that expects to change its arguments or results, as with an executor or a pool.
     """
     array = array_type()
     if array is None or not has_bare_array([obj], is_writable=False):
@@ -90,6 +93,9 @@ def writable_call(function: object, *arguments: object, is_joint: bool) -> tuple
 
     `is_joint` says that they were pickled together. Then an array that a `partial` and the
     arguments share stays one array.
+
+    This is for tasks and initializers that may change their arguments, because arrays usually
+    arrive read-only.
     """
     if not is_joint or type(function) is not partial:
         return function, *cast("Any", with_writable_arrays(arguments))

@@ -56,6 +56,9 @@ class StoredFile(NamedTuple):
 class ArgumentFiles:
     """Keeps large arguments of tasks in numbered files, which a thread writes and removes.
 
+    These arguments are too large for the history's database, but a restarted controller needs
+    them to run the unfinished tasks.
+
     Parameters
     ----------
     directory

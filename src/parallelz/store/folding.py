@@ -96,7 +96,10 @@ class Folding:
 
     @property
     def is_full(self) -> bool:
-        """Whether the history's journal is so large that it must be turned into rows now."""
+        """Whether the history's journal is so large that it must be turned into rows now.
+
+        This limits its size during a long burst of tasks, when that work is otherwise put off.
+        """
         return self._record_count > JOURNAL_COUNT_MAX or self._bytes > JOURNAL_BYTES_MAX
 
     @property

@@ -103,13 +103,19 @@ class RecordedRun(NamedTuple):
         """Return the earliest and the latest time at which this run's tasks were submitted.
 
         The range has a margin, because the clocks of clients may be wrong.
+
+        Queries in SQLite use this range to find a run's tasks quickly, because the time of
+        submission has an index.
         """
         end_s = time.time() if self.next_s is None else self.next_s
         return self.started_s - CLOCK_SKEW_S, end_s + CLOCK_SKEW_S
 
 
 class EngineChange(NamedTuple):
-    """The latest that the history knows about an engine: when it joined, or when it left."""
+    """The latest that the history knows about an engine: when it joined, or when it left.
+
+    The dashboard and the reports of a run use this to show its engines.
+    """
 
     engine_uuid: str
     engine_id: int
@@ -187,7 +193,11 @@ class Store(ABC):
         """
 
     def _register(self, tables: Tables, run: Run, started_s: float) -> int:
-        """Return the database's number for a life of the cluster; add it if it is new."""
+        """Return the database's number for a life of the cluster; add it if it is new.
+
+        The rows of tasks and engines carry this number, which tells them from those of the
+        cluster's other lives.
+        """
         tables.execute(_PUT_RUN, *run, started_s)
         return tables.number("SELECT run FROM runs WHERE key = ?", run.key)
 
@@ -387,7 +397,10 @@ class Store(ABC):
         return sum(counts.values())
 
     def runs(self) -> list[RecordedRun]:
-        """Return each recorded life of this cluster, from start to stop, the latest first."""
+        """Return each recorded life of this cluster, from start to stop, the latest first.
+
+        The dashboard and the command line use this to let the user choose a run to look at.
+        """
         runs: list[RecordedRun] = []
         with self._tables() as tables:
             statement = f"SELECT run, started {_OWN_RUNS} ORDER BY run DESC"
@@ -401,6 +414,8 @@ class Store(ABC):
         """Return when each engine joined or, if it has left, when it left.
 
         `run` selects one life of the cluster by its number; None selects all.
+
+        The dashboard and the reports of a run use this to show its engines.
         """
         statement = (
             f"SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE {_of(run)}"
@@ -575,6 +590,9 @@ def scan(
     """Yield all tasks that match a query, as dictionaries, fetching them page by page.
 
     `page` is a function like `Store.page`, and gets the other arguments.
+
+    This is for reading many tasks, as for the timeline of a whole run, where a single query
+    might exceed its time limit.
     """
     rest = None
     while True:
@@ -593,6 +611,9 @@ def _end_as_lost(tables: Tables, why: str, now_s: float, which: str, *values: ob
     """Mark pending tasks as lost, with the message `why`; return how many there were.
 
     `which` is an SQL condition that selects the tasks, and `values` are its parameters.
+
+    This is needed when their cluster has stopped or was killed, because they would otherwise
+    stay pending forever.
     """
     where = f"WHERE status = '{PENDING}' AND {which}"
     count = tables.number(f"SELECT sum(coalesce(count, 1)) FROM task_rows {where}", *values)

@@ -50,6 +50,8 @@ def records_in(
 
     At each yield, the file is positioned at the record's content. `name` is the file name to
     put into the locations. Records with a damaged header are skipped.
+
+    The cache and saved maps build their indexes from this, to find a record by its key later.
     """
     file.seek(offset)
     while len(header := file.read(_HEADER.size)) == _HEADER.size:
@@ -68,6 +70,9 @@ def pieces_of(key: bytes, data: bytes, frames: Sequence[Frame]) -> list[Frame]:
     """Return the buffers to append to a log file in order to store `data` under `key`.
 
     They are a header with checksums, the `frames` and `data`; the content is not copied.
+
+    The cache and saved maps store their records this way, so that a reader can skip one that is
+    damaged or was cut off.
     """
     body: list[Frame] = [data]
     if frames:

@@ -191,6 +191,9 @@ class Cache:
 
         Each mapping has a digest for each dependency, by its label. `name` is the function's
         name, and `digest` identifies the present version, which is left out.
+
+        Comparing them with the present ones can, for example, tell the user which change has
+        caused a cache miss.
         """
         found = []
         for path in self._root.glob(f"{_slug(name)}-*"):
@@ -335,7 +338,11 @@ class Shelf:
         return [each[0] if each else None for each in self.find_all(keys)]
 
     def find_all(self, keys: Iterable[bytes]) -> list[list[Stored]]:
-        """Return for each key the list of all undamaged values that are stored under it."""
+        """Return for each key the list of all undamaged values that are stored under it.
+
+        A key may have several, such as results from before and after an input file changed, so
+        the caller can look for one that is still valid.
+        """
         found = []
         with self._lock, contextlib.ExitStack() as stack:
             files: dict[str, BufferedReader] = {}
@@ -403,7 +410,10 @@ class Shelf:
         return path
 
     def _make_room(self, nbytes: int) -> None:
-        """Make room for `nbytes` by deleting the least recently used functions' results."""
+        """Make room for `nbytes` by deleting the least recently used functions' results.
+
+        This runs before new results are written, to keep the cache within its size limit.
+        """
         cache = (self.path.parent, self.bytes_max)
         if nbytes > _room_bytes.get(cache, -1):
             shelves = _usage(self.path.parent)
@@ -485,6 +495,9 @@ def _about(shelf: Path) -> tuple[str, Mapping[str, bytes]]:
     """Return the name of the function whose results are in a folder, and its dependencies.
 
     These are digests by label; there are none if the description is damaged.
+
+    The cache needs the name to list or clear results by function, and the dependencies to
+    compare versions of a function.
     """
     try:
         with open_own(shelf / _ABOUT) as file:

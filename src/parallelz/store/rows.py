@@ -144,6 +144,9 @@ class TableRows:
         """Return a full row for each task by id, even if only the task's end is known.
 
         In that case, the columns of the submission are None.
+
+        A task's submission and end in the same batch can then be written to the database as one
+        row.
         """
         rows = dict(self.tasks)
         for task_id, end in self.ends.items():
@@ -281,6 +284,9 @@ def orphan_row(task_id: str, end: Row) -> Row:
 
     `end` has the columns of the outcome. The other columns are None, except for the ids of the
     task and its client.
+
+    This lets an outcome be written when the submission was in an earlier batch of records, or
+    is missing.
     """
     return (task_id, session_of(TaskId(task_id)), *(None,) * (END - 2), *end)
 
@@ -355,6 +361,9 @@ def _payload(data: bytes, frames: bytes, sizes: list[int]) -> Row:
     """Return the three columns for arguments or a result: data, buffers and size.
 
     The first two are None if the payload was left out, so that only its size is known.
+
+    The rows of tasks store both in this form, so that the history can report the size even of
+    data that it does not keep.
     """
     if not sizes:
         return (data, None, len(data))

@@ -78,6 +78,9 @@ class Attempt(msgspec.Struct, array_like=True):
 
     `items` are indices into the map. Their tasks belong to the client `session_id`, and have
     consecutive numbers from `first_number` on.
+
+    A later reader uses this to find each item's latest task, which tells whether the item is
+    still running or has failed.
     """
 
     submitted_s: float
@@ -90,6 +93,9 @@ def key_of(*parts: object) -> bytes:
     """Return a key for data of a saved map that is not counted among its results.
 
     `parts` name the data, as in ``key_of("failure", 7)`` for the failures of item 7.
+
+    Calls, functions and failures are written to the map's log files under such keys, and are
+    looked up by them later.
     """
     return digest_of([repr(parts).encode()])[: _KEY_BYTES - len(AUXILIARY)] + AUXILIARY
 
@@ -282,7 +288,11 @@ def _remove_old_drafts(parent: Path) -> None:
 
 
 def read_about(path: Path) -> About:
-    """Describe the map at a path; raise OSError if it is damaged or not safe to unpickle."""
+    """Describe the map at a path; raise OSError if it is damaged or not safe to unpickle.
+
+    This is the first step in opening or listing a saved map, because the description names the
+    folder with its calls and results.
+    """
     try:
         about = msgspec.json.decode((path / _ABOUT).read_bytes(), type=About)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:  # the second from msgspec 0.21

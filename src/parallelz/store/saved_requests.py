@@ -109,7 +109,11 @@ class Home(NamedTuple):
 
 
 class CheckFree(Request[None]):
-    """A request that raises FileExistsError if a map is already saved under `name`."""
+    """A request that raises FileExistsError if a map is already saved under `name`.
+
+    The client sends it first, so that a map with ``save_as=`` fails before its calls are
+    pickled and uploaded.
+    """
 
     home: Home
     name: str

@@ -187,6 +187,9 @@ class Tables(Protocol):
 
         A slice is one row for consecutive tasks of a map. For each, return the number of its
         first task, its number of tasks, its rowid and its status.
+
+        The ids inside slices have no index, so this is how to find the row that holds a task,
+        for example to store its outcome.
         """
 
     def has_row(self, first: TaskId, last: TaskId) -> bool:
@@ -194,6 +197,9 @@ class Tables(Protocol):
 
         Both ids must have the same length, and only ids of that length count, because only
         these sort by their numbers.
+
+        This is checked before a map's tasks are stored in one shared row, which must not
+        duplicate a task that the history already has.
         """
 
     def reserve(self, count: int) -> int | None:
@@ -206,6 +212,9 @@ class Tables(Protocol):
         """Delete a row that holds several pending tasks of a map, and return its content.
 
         That is its `SHARED_COLUMNS`, the columns with the arguments, and the signatures.
+
+        This is needed when some of these tasks end: the caller then writes the tasks again,
+        with their outcomes.
         """
 
     def put_parts(self, parts: Sequence[SliceRow]) -> None:
@@ -303,7 +312,11 @@ class _SliceWriter:
         return True
 
     def known_ids(self, client: SessionId, first: int, end: int) -> Iterator[TaskId]:
-        """Yield the ids of a client's tasks in `range(first, end)` that are in shared rows."""
+        """Yield the ids of a client's tasks in `range(first, end)` that are in shared rows.
+
+        If a submission is repeated, these tasks are skipped, so that the history does not store
+        them twice.
+        """
         for each in self.overlapping(client, first, end):
             for number in range(max(first, each.first), min(end, each.first + each.count)):
                 yield task_id_of(client, number)
@@ -360,7 +373,11 @@ class _SliceWriter:
     # -- reading ---------------------------------------------------------------------------
 
     def overlapping(self, client: SessionId, first: int, end: int) -> Iterator[Slice]:
-        """Yield the slices with any of a client's tasks in `range(first, end)`, in order."""
+        """Yield the slices with any of a client's tasks in `range(first, end)`, in order.
+
+        This finds the rows in which to store the outcomes of these tasks, or to look them up,
+        and shows whether a submission is a repeat.
+        """
         if not 0 <= first < end <= INT_MAX - SLICE_COUNT_MAX:
             return
         slices = self._slices.setdefault(client, [])
@@ -392,7 +409,10 @@ class _SliceWriter:
         return False
 
     def _read(self, found: Slice) -> None:
-        """Load a pending slice and delete its row; `write` stores the changed tasks again."""
+        """Load a pending slice and delete its row; `write` stores the changed tasks again.
+
+        This is needed when the first of its tasks gets an outcome in this transaction.
+        """
         *shared, start, step, items, data, found.signatures = self._tables.take(found.rowid)
         found.shared, found.fates = tuple(shared), [None] * found.count
         found.arguments, found.sizes = _arguments_of(start, step, items, data)
@@ -412,7 +432,11 @@ class _SliceWriter:
 
 
 def is_slice(record: Record) -> bool:
-    """Return whether a record submits tasks of a map that can be stored in a single row."""
+    """Return whether a record submits tasks of a map that can be stored in a single row.
+
+    The history then writes one row for all of them, which is much cheaper than a row for each
+    task.
+    """
     if not (isinstance(record, SubmissionRecord) and isinstance(record.message, SubmitMap)):
         return False
     message = record.message
@@ -434,6 +458,8 @@ def restored_slice(
     The parameters are columns of that row: `start` and `step` for a map over a range, `items`
     with the offsets and sizes as JSON, and `data` with the joined arguments. ``payload`` is
     None if the arguments were not stored.
+
+    A restarted controller needs these entries to submit the tasks again.
     """
     arguments, sizes = _arguments_of(start, step, items, data)
     if arguments is None:
@@ -448,6 +474,9 @@ def _arguments_of(
 
     `start` and `step` describe a map over a range. Otherwise `items` has offsets and sizes as
     JSON, and `data` has the joined arguments, or is None if they were not stored.
+
+    They are needed to rewrite the row when some of its tasks end, and to run the tasks again
+    after a restart.
     """
     fields = _decode_items(items)
     if start is not None and step is not None:
@@ -461,6 +490,9 @@ def slices_matching(tables: Tables, condition: Condition) -> list[int] | None:
     """Return the rowids of the shared rows that hold the task ids in a query's condition.
 
     Return None if the condition names no ids, so that any row may match.
+
+    The ids inside shared rows have no index, so this spares a query for certain tasks from
+    searching all such rows.
     """
     task_ids = _possible_ids(condition)
     if task_ids is None:
@@ -505,6 +537,9 @@ def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
 
     Yield each range's index in the message, its first number and its length. The numbers 5, 6,
     9 give ``(0, 5, 2)`` and ``(2, 9, 1)``.
+
+    Shared rows hold consecutive tasks, so the outcomes can then be stored range by range
+    instead of one by one.
     """
     if not ended.numbers:
         yield 0, ended.first_number, len(ended.data)

@@ -60,6 +60,8 @@ class Tables(slices.Tables):
         """Yield the rows of the cluster's unfinished tasks that follow the rowid `after`.
 
         Each has its rowid, the arguments of `slices.restored_slice`, and `RESTORED_KEYS`.
+
+        A restarted controller reads them to run these tasks again.
         """
 
     @abstractmethod
@@ -142,6 +144,8 @@ class Tables(slices.Tables):
 
         They are in any order, and one dictionary may stand for several tasks of a map, as
         `interface.Page` describes.
+
+        This reads one page of a large query for `Store.page`.
         """
         return self.select(condition, keys, (), None, within)
 
@@ -231,6 +235,8 @@ class Tables(slices.Tables):
         """Prepare to delete `counts[rowid]` tasks from each row; return the rows that go whole.
 
         A row that holds more tasks than that is split into one row per task.
+
+        Some tasks of a map can then be deleted while the others in their row are kept.
         """
         statement = f"SELECT rowid, count FROM task_rows WHERE rowid IN ({listed(counts)})"
         longer = [at for at, count in self.execute(statement) if (count or 1) > counts[at]]

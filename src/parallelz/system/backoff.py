@@ -11,6 +11,9 @@ PAUSE_MAX_S = 60.0
 class Backoff:
     """Computes pauses that double while each new process or attempt fails soon.
 
+    The pauses keep a process that crashes at once, or an attempt that keeps failing, from being
+    repeated in a tight loop.
+
     Parameters
     ----------
     first_s, max_s

@@ -26,6 +26,9 @@ PIPE_BYTES = 1024 * 1024  # the most that Linux usually allows
 def open_pidfd(pid: int) -> int:
     """Return a descriptor of a process, which becomes readable when the process has ended.
 
+    A caller can then wait for the exit of a process that is not its child, alone or together
+    with sockets.
+
     Raises
     ------
     ProcessLookupError
@@ -83,6 +86,9 @@ def signal_pipe(*numbers: int) -> int:
     """Return a pipe from which one byte can be read whenever one of these signals arrives.
 
     The signals no longer have any other effect.
+
+    A loop that waits for file descriptors can then handle signals as ordinary events, instead
+    of being interrupted by them.
     """
     reading, writing = os.pipe()
     never_block(writing)
@@ -113,6 +119,8 @@ def find_malloc_trim() -> Callable[[int], object]:
     Calling it with 0 gives the memory that this process has freed back to the system.
 
     It is also a no-op while no file can be opened to load it.
+
+    Long-lived processes use it so that they do not hold on to memory that they no longer need.
     """
     if sys.platform != "linux":
         return lambda _: None
@@ -131,6 +139,9 @@ def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], positi
     """Write buffers to a file at `position`; return the position after the last byte written.
 
     If the file system is full, fewer bytes may be written than were given.
+
+    The crash log and shared memory use this to append data that is in several pieces; on Linux,
+    the pieces need not be joined first.
     """
     if sys.platform != "linux":  # a Python for macOS may lack `pwritev`
         return position + write_at(fd, b"".join(parts), position)
@@ -148,6 +159,8 @@ def copying_to(fd: int) -> Iterator[Callable[[int, int, int], None]]:
     That function takes the source's descriptor, the start of the range and its size.
 
     `os.sendfile` uses a pipe of 64 kB, and so takes a third longer.
+
+    The history uses this to append large items of maps to its files.
     """
     if sys.platform == "linux" and hasattr(os, "splice"):
         import fcntl

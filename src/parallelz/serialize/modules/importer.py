@@ -85,13 +85,20 @@ class Importable:
         return (self._inherited if bundle is None else bundle.sources).get(name)
 
     def begin_program(self) -> None:
-        """Undo the settings that tasks of other programs have left in this process."""
+        """Undo the settings that tasks of other programs have left in this process.
+
+        An engine calls this when it switches programs, so that a setting such as the precision
+        of ``decimal`` does not affect the next program's results.
+        """
         self.settings.restore()
 
     def use(self, modules: Modules) -> None:
         """Make these shipped modules importable, and hide those of other programs.
 
         If this is interrupted, the next call completes the change.
+
+        Programs that share an engine may have different modules of the same name, and each task
+        must import its own program's version.
         """
         if modules is self.modules or self.started_s is None:
             return

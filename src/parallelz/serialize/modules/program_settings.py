@@ -511,7 +511,11 @@ def _read_all() -> dict[str, object]:
 
 
 class EngineSettings:
-    """Applies a program's library settings to this engine, and can restore the earlier ones."""
+    """Applies a program's library settings to this engine, and can restore the earlier ones.
+
+    An example is the precision of ``decimal``. With the defaults, the engine would silently
+    return other results than the program would.
+    """
 
     def __init__(self) -> None:
         self._of_program: Settings = {}

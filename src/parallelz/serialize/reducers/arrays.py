@@ -71,6 +71,9 @@ def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, 
     """Return a reduce value for an array, which arrives read-only if `is_bare` is true.
 
     Pass that for an array that is not inside an object other than a list, tuple or dict.
+
+    This replaces numpy's own pickling, which copies some arrays needlessly, such as those with
+    gaps between their items.
     """
     if array.dtype.hasobject or not array.itemsize:
         return array.__reduce_ex__(5)  # type: ignore[no-any-return]
@@ -168,6 +171,8 @@ def are_small_and_numeric(arrays: Sequence[Array], total_bytes_max: int) -> bool
     """Return whether all arrays are small, have built-in numeric dtypes, and are unshared.
 
     Their pickles from `reduce_small_array` then name no class, and only one function.
+
+    Such arrays can take the fast path that pickles many calls of a map in one pass.
     """
     sizes = [each.nbytes for each in arrays]
     return (

@@ -41,6 +41,8 @@ def _load_code(python: str, marshalled: bytes) -> CodeType:
 def check_python(version: str) -> None:
     """Check that this process can run code that this version of Python has compiled.
 
+    Bytecode differs between versions of Python, so this runs before shipped code is unpickled.
+
     Raises
     ------
     UnmetDependency

@@ -29,6 +29,9 @@ def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
 
     The dict is empty if pandas is not imported, or is older than 2.0, which would convert the
     axes.
+
+    They speed up maps over many small tables, for which pandas' own pickle takes as long as a
+    typical task.
     """
     pandas = sys.modules.get("pandas")
     if pandas is None or getattr(pandas, "__version__", "0.").startswith(("0.", "1.")):

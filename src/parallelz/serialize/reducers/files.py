@@ -33,6 +33,9 @@ def copied() -> Iterator[None]:
     """Within the block, make this thread pickle each `numpy.memmap` as a copy of its data.
 
     Otherwise a writable one is sent as the name of its file.
+
+    Results of tasks need this, because a task may delete the file before the client has its
+    result.
     """
     token = _are_copied.set(True)
     try:

@@ -91,6 +91,9 @@ def is_handle(obj: object) -> bool:
     """Return whether an object is a system resource that cannot be copied, such as a lock.
 
     Open files, sockets, queues and shared memory are such *handles*, too.
+
+    Picklers use this to set such objects apart from plain data, because a receiver needs the
+    resource itself.
     """
     home = home_of_handles(type(obj))
     return internals.is_shared_ctype(obj) if home == "_ctypes" else bool(home)
@@ -109,6 +112,9 @@ def reduce_handle(obj: Any) -> object:  # noqa: ANN401 - any handle
     """Return a reduce value that attaches to a pipe, lock, queue or shared `ctypes` object.
 
     Return NotImplemented for other system resources, such as open files.
+
+    A task on the same host then uses the same resource as the program, as it would under
+    ``multiprocessing``.
     """
     home = home_of_handles(type(obj))
     if home == "multiprocessing.connection":
@@ -221,6 +227,9 @@ class Descriptor:
     """Is unpickled as a duplicate of the file descriptor `fd`, fetched from this process.
 
     That works only while `owner`, the object that has the descriptor, exists.
+
+    This is how a pipe or shared memory reaches another process on this host, where the number
+    alone would mean nothing.
     """
 
     owner: object
@@ -256,7 +265,11 @@ class _Server:
         self._fetched: deque[object] = deque(maxlen=64)
 
     def start(self) -> None:
-        """Start the thread that hands out file descriptors, unless it is running."""
+        """Start the thread that hands out file descriptors, unless it is running.
+
+        It must be running before a pipe or shared array is pickled, because the receiver
+        connects to it to unpickle that object.
+        """
         with self._lock:
             if self._thread is None:
                 listener = self._listen()

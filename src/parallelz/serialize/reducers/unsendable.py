@@ -89,6 +89,9 @@ def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa:
     """Return the reduce tuple of a placeholder for a client's or view's method, or None.
 
     An example is ``view.map``. None means that the method belongs to another kind of object.
+
+    Clients and views cannot be sent, so the placeholder lets an object that holds such a method
+    be pickled anyway.
     """
     kind = type(method.__self__)
     return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None

@@ -72,6 +72,9 @@ def is_exact(fingerprint: object) -> bool:
     """Return whether a fingerprint holds the value itself, such as a number, not its id.
 
     Only then does it mean the same value in every program.
+
+    A saved map can then record it, so that a later program can tell whether it has pushed the
+    same value.
     """
     return isinstance(fingerprint, _Fingerprint) and fingerprint.is_value
 
@@ -138,6 +141,9 @@ class EngineNames:
 
         They are its name, whether later engines get it, too, and the fingerprint of its value
         or None.
+
+        The client uses this to warn when a new engine lacks a variable, and to record which
+        variables a saved map was computed with.
         """
         return [(name, k.is_persistent, k.pushed) for name, k in self._settings.copy().items()]
 

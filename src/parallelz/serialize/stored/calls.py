@@ -23,6 +23,8 @@ class CallLoader:
 
     This runs on a client. A large argument that several calls have shared is loaded only once.
 
+    It is needed when items of a saved map are run again with a new function.
+
     Attributes
     ----------
     has_joint

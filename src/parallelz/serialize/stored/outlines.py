@@ -168,6 +168,9 @@ class StoredClasses:
         """Return the name, bases and fields of a stored class, without creating it.
 
         Return None if the pickle only refers to the class.
+
+        The reader compares this with the program's class of the same name, to decide whether
+        stored objects can become instances of that class.
         """
         node = self.nodes(until=class_id).get(class_id)
         if node is None or node.state is None:

@@ -280,6 +280,9 @@ class PostgresStore(Store):
         Nothing in the database can prove who wrote such rows. So a migration never signs them;
         only their owner does, with ``ipclusterz adopt``. Existing signatures stay, also those
         that do not match. If the database fails, what was signed until then stays signed.
+
+        Unsigned pickles, as from earlier releases, are not opened, so this makes them usable
+        again.
         """
         count = last = 0
         while True:

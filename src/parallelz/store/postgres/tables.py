@@ -172,6 +172,9 @@ class PostgresTables(Tables):
 
         Both ids must have the same length, and only ids of that length count, because only
         these sort by their numbers.
+
+        This is checked before a map's tasks are stored in one shared row, which must not
+        duplicate a task that the history already has.
         """
         bounds = [storable(first), storable(last), len(first)]
         return bool(self._cursor.execute(_ANY_ROW, bounds).fetchall())
@@ -188,6 +191,9 @@ class PostgresTables(Tables):
         """Delete a row that holds several pending tasks of a map, and return its content.
 
         That is its `SHARED_COLUMNS`, the columns with the arguments, and the signatures.
+
+        This is needed when some of these tasks end: the caller then writes the tasks again,
+        with their outcomes.
         """
         row = self._cursor.execute(_TAKE, [rowid]).fetchone()
         if row is None:

@@ -49,7 +49,11 @@ class Extent(msgspec.Struct, frozen=True, array_like=True):
     sizes: list[int]
 
     def items(self) -> list[FiledItem]:
-        """Return the file, offset and size of each buffer of this journal entry."""
+        """Return the file, offset and size of each buffer of this journal entry.
+
+        When the entry is turned into rows, these locations let its large items stay in their
+        file.
+        """
         spans = zip(accumulate(self.sizes, initial=self.start), self.sizes, strict=False)
         return [FiledItem(self.file, *span) for span in spans]
 
@@ -143,7 +147,11 @@ class ItemFiles:
             files.remove(self._path(number))
 
     def numbers(self) -> set[int]:
-        """Return the numbers of the files that exist."""
+        """Return the numbers of the files that exist.
+
+        The history compares them with the files that are still in use, to find those that it
+        can remove.
+        """
         return _numbers_of(self._database)
 
     def size(self, number: int) -> int:

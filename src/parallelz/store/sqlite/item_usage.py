@@ -21,7 +21,10 @@ _PUT_ITEM = "INSERT INTO payloads (msg_id, part, file, start, size) VALUES (?, ?
 
 
 def journal_bytes(tables: Tables) -> int:
-    """Return the bytes in item files that belong to journal entries, and to no row yet."""
+    """Return the bytes in item files that belong to journal entries, and to no row yet.
+
+    They count toward the history's size, which decides when old tasks are deleted.
+    """
     return sum(sum(extent.sizes) for extent in _extents(tables))
 
 

@@ -59,6 +59,9 @@ _BETWEEN = f"{_ROWS} rowid >= ? AND rowid < ? {_ENDED} ORDER BY rowid DESC"
 class SqliteReader(Store):
     """The tasks in an SQLite file, as a store that refuses to write.
 
+    The dashboard and the command line use it to read a history directly, without asking the
+    controller.
+
     Parameters
     ----------
     path
@@ -185,7 +188,10 @@ class EndedTasks:
         self._pending: list[list[int]] = []  # ranges of rowids, with the gaps of slices
 
     def read(self) -> list[Row]:
-        """Return the tasks that have ended since the last call, in order of submission."""
+        """Return the tasks that have ended since the last call, in order of submission.
+
+        The dashboard polls this to follow a run without reading all of its tasks again.
+        """
         run = self._run.number
         with self._reader._tables() as db:
             next_rowid = db.number(f"SELECT {db.NEXT_ROWID}")

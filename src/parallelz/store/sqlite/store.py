@@ -512,7 +512,11 @@ def _shorten_log(db: sqlite3.Connection) -> None:
 
 
 def _give_back(db: sqlite3.Connection) -> None:
-    """Return free pages of the file to the disk, as far as possible."""
+    """Return free pages of the file to the disk, as far as possible.
+
+    This runs after tasks were deleted, because SQLite would otherwise keep the file at its old
+    size.
+    """
     free_count = math.inf
     while 0 < (left_count := db.execute("PRAGMA freelist_count").fetchone()[0]) < free_count:
         free_count = left_count

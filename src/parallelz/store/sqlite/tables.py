@@ -144,6 +144,8 @@ class SqliteTables(Tables):
         """Yield the rows of the cluster's unfinished tasks that follow the rowid `after`.
 
         Arguments that are in files are read. `Tables.pending` describes the columns.
+
+        A restarted controller reads them to run these tasks again.
         """
         count = len(RESTORED_KEYS)
         for row in self.execute(_PENDING, self.run, after):
@@ -170,6 +172,9 @@ class SqliteTables(Tables):
 
         A slice is one row for consecutive tasks of a map. For each, return the number of its
         first task, its number of tasks, its rowid and its status.
+
+        The ids inside slices have no index, so this is how to find the row that holds a task,
+        for example to store its outcome.
         """
         return self._db.execute(_NEAR, (client, first, last))
 
@@ -178,6 +183,9 @@ class SqliteTables(Tables):
 
         Both ids must have the same length, and only ids of that length count, because only
         these sort by their numbers.
+
+        This is checked before a map's tasks are stored in one shared row, which must not
+        duplicate a task that the history already has.
         """
         return bool(self._db.execute(_ANY_ROW, (first, last, len(first))).fetchone())
 
@@ -197,6 +205,9 @@ class SqliteTables(Tables):
 
         That is its `SHARED_COLUMNS`, the columns with the arguments, and None for the
         signatures.
+
+        This is needed when some of these tasks end: the caller then writes the tasks again,
+        with their outcomes.
         """
         row: Row = self._db.execute(_READ, [rowid]).fetchone()
         self.reserve(0)  # now, because the rowids of this slice will look free
@@ -347,6 +358,8 @@ def _taken_out(columns: dict[str, Any], name: str) -> list[Row]:
 
     They and their frames become None in `columns`. Return them as parameters for `_PUT_LARGE`,
     which stores them in the table `payloads`.
+
+    They are kept apart from the rows of tasks, so that most queries need not read them.
     """
     place = COLUMNS.index(name)
     names = COLUMNS[place : place + 3]

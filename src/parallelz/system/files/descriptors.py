@@ -71,7 +71,10 @@ def _mappings_count_max() -> int:
 
 
 class SpareDescriptor:
-    """A descriptor that is kept only to be closed when no other file can be opened."""
+    """A descriptor that is kept only to be closed when no other file can be opened.
+
+    It lets a process open a buffer in shared memory even at its limit of open files.
+    """
 
     def __init__(self) -> None:
         self._fd = -1
@@ -91,7 +94,11 @@ class SpareDescriptor:
                 self._fd = os.open(os.devnull, os.O_RDONLY)
 
     def release(self) -> None:
-        """Close the spare descriptor, so that another file can be opened."""
+        """Close the spare descriptor, so that another file can be opened.
+
+        This is needed when the process has reached its limit of open files, or no longer needs
+        the reserve.
+        """
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)

@@ -135,7 +135,11 @@ def lock(fd: int, *, shared: bool = False) -> None:
 
 @contextlib.contextmanager
 def locked(fd: int) -> Iterator[None]:
-    """Lock a file for a block. Closing would not unlock it if a thread has forked meanwhile."""
+    """Lock a file for a block. Closing would not unlock it if a thread has forked meanwhile.
+
+    Processes use this to take turns at something that they share, such as the directory of
+    uploaded files.
+    """
     lock(fd)
     try:
         yield
@@ -165,6 +169,9 @@ if sys.platform == "linux":
         """Lock a file without waiting; return False if another lock conflicts.
 
         The lock holds across hosts if the file system supports that (`Mount.shares_locks`).
+
+        Hosts that share a directory use this to take turns, for example at changing the files
+        of a cluster.
         """
         kind = fcntl.F_RDLCK if shared else fcntl.F_WRLCK
         try:
