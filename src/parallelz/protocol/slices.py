@@ -363,7 +363,8 @@ def _cells(column: bytes, key: int | slice, count: int, more: int = 0, width: in
     """Return the part of a packed column of 8-byte numbers for the items that `key` selects.
 
     The column describes `count` items with `width` numbers each. `more` adds further entries
-    after the selection, such as the position at which the last item ends.
+    after the selection, such as the position at which the last item ends. This lets packed
+    items and times be sliced without unpacking each number.
     """
     found, size = range(count)[key], CELL_BYTES * width
     start, end = (found, found + 1) if isinstance(found, int) else (found.start, found.stop)

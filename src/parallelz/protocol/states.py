@@ -67,6 +67,8 @@ def state_of(status: str) -> str:
 def statuses_in(state: str) -> list[str]:
     """Return the statuses in the history that users see as `state`, such as ["ok"] for "done".
 
+    A query of the history needs this to filter by the names that users know.
+
     The list is empty for a state that the history does not record, such as "running".
     """
     return [status for status, name in STATES.items() if name == state]

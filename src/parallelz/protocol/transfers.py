@@ -207,7 +207,11 @@ class ResultLost(Message, frozen=True):
 
 
 class ResultReplaced(Message, frozen=True):
-    """Controller to client: this result was lost, and running its task again gave this one."""
+    """Controller to client: this result was lost, and running its task again gave this one.
+
+    The client then refers to the new result instead of the lost one, so that the user can still
+    fetch a value.
+    """
 
     task_id: TaskId
     data: bytes

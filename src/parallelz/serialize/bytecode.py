@@ -95,7 +95,9 @@ CHANGING_METHODS = frozenset[str]().union(
 class Facts(NamedTuple):
     """What a scan of compiled code finds: the names that it reads, assigns and imports.
 
-    Most fields include the functions and classes that are defined inside the code.
+    Most fields include the functions and classes that are defined inside the code. Without
+    running a function, parallelz learns from them which globals to ship with it, and which
+    variables its tasks may change.
     """
 
     global_names: tuple[str, ...]  # that it reads, in order of use
@@ -302,7 +304,9 @@ def _is_target(
     """Return whether the code goes on to change the value that ``steps[place]`` loads.
 
     That is so for ``x`` in ``x[a] = 1``, ``x.a.append(1)`` and ``f(out=x)``. `keywords` has the
-    keyword names of each call, by the offset of the instruction that loads them.
+    keyword names of each call, by the offset of the instruction that loads them. The scan of a
+    function uses this to tell the variables that its tasks may modify in place from those that
+    they only read.
     """
     above = 0  # how many values lie above it on the stack
     following = steps[place + 1 : place + _TARGET_STEPS_MAX]

@@ -91,7 +91,8 @@ def describe(
 def take_earlier_values(error: BaseException) -> list[object]:
     """Detach from an error the results of the items before the failed one in its chunk.
 
-    Return them, or [] if the worker has sent none.
+    Return them, or [] if the worker has sent none. `imap` yields them before it raises the
+    error, as a plain loop would.
     """
     values = vars(error).pop(_EARLIER, None)
     return values if type(values) is list else []

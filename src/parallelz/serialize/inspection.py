@@ -17,7 +17,8 @@ from parallelz.serialize.reducers.table import MAIN_MODULES
 def goes_by_value(module_name: str | None) -> bool:
     """Return whether a module or its package is registered to be pickled by value.
 
-    Users do that with ``cloudpickle.register_pickle_by_value``.
+    Users do that with ``cloudpickle.register_pickle_by_value``. Its functions and classes must
+    then be shipped with their code, because engines are not expected to import them.
     """
     registered = list_registry_pickle_by_value()
     if not registered or module_name is None:

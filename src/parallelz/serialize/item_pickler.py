@@ -408,7 +408,11 @@ class ItemPickler:
             self._file.seek(0)
 
     def release(self) -> None:
-        """Forget the last item, which may be large, or half pickled after an interrupt."""
+        """Forget the last item, which may be large, or half pickled after an interrupt.
+
+        The pickler is reused, so it would otherwise keep that item's memory alive, or carry its
+        leftovers into the next pickle.
+        """
         self._discard_written()
         self._pickler.clear_memo()
         self._rules.item = None
@@ -531,7 +535,8 @@ def _reducer_for(kind: type) -> object:
     """Return the function that reduces objects of a type for pickling.
 
     Return the marker `_CODE` for functions and classes, and None if the objects' own
-    ``__reduce_ex__`` applies.
+    ``__reduce_ex__`` applies. `ItemPickler` remembers the answer, so that a map with many items
+    of one type makes this choice only once.
     """
     if kind is FunctionType or issubclass(kind, type):
         return _CODE

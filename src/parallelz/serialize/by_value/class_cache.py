@@ -232,7 +232,8 @@ def prefix_of(pickles: Iterable[bytes]) -> bytes:
     """Join the pickles of classes and functions into a prefix for other pickles.
 
     Loading the prefix puts them into pickle's memo at the indices 0, 1 and so on, where the
-    rest can refer to them. The given pickles must not use the memo.
+    rest can refer to them. The given pickles must not use the memo. Many items of a map can
+    share one prefix, so that their classes need not be pickled and loaded again for each item.
     """
     body = b"".join(
         each.removesuffix(pickle.STOP) + pickle.BINPUT + bytes([number]) + pickle.POP

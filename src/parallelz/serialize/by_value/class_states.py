@@ -149,7 +149,8 @@ def _ids_in(kind: Class) -> tuple[object, ...]:
 def _version_of(kind: Class, digest: Digest) -> str:
     """Return a version string for the present state of a class, unique to that state.
 
-    `digest` is a digest of the class's attributes.
+    `digest` is a digest of the class's attributes. A receiver compares versions to tell whether
+    it must update its copy of the class, or can keep what tasks have changed in it.
     """
     ids = _ids_in(kind)
     known = _versioned.get(kind)

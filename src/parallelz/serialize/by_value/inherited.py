@@ -250,7 +250,11 @@ class Heritage:
         current.set(Comparison(self))
 
     def substitute(self, old: object, new: object) -> None:
-        """In a fork, make pickles that name the inherited object `old` load `new` instead."""
+        """In a fork, make pickles that name the inherited object `old` load `new` instead.
+
+        This is needed when the fork replaces a function, such as ``flock``, so that tasks get
+        the replacement even if the program has imported the original by name.
+        """
         if self.has(old):
             self._objects[id(old)] = partial(_same, new)
 
@@ -327,7 +331,9 @@ class Heritage:
         """Return the names of an object's parts that have changed since the fork.
 
         `now` has the present digest of each part. A part is an attribute of a function or
-        class, and the name "" stands for the rest, or for the whole of any other object.
+        class, and the name "" stands for the rest, or for the whole of any other object. This
+        decides what a pickle for the forks must contain: the changed attributes, or the whole
+        object if "" is among the names.
         """
         if self.mode.fresh_workers:
             return set()

@@ -129,7 +129,8 @@ class PickledFunction(NamedTuple):
 
     `names` lists all these globals. `copied` are those whose values were sent instead of being
     imported by the receiver, and `unpicklable` those that the receiver lacks because they
-    cannot be pickled.
+    cannot be pickled. The client checks these reports to warn of pitfalls, such as a random
+    generator that each engine would copy.
     """
 
     function: FunctionType
@@ -495,6 +496,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """The ids of the code that the first pickled function uses, apart from annotations.
 
         It is None if that function reads annotations, because then it needs their classes, too.
+        A class outside this set is named only by annotations, so it is pickled separately, and
+        a failure to load it does not fail the function.
         """
         return None if reads_annotations(self._root) else {*map(id, walk(self._root))}
 

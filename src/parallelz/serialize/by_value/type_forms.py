@@ -130,6 +130,7 @@ def _declaration(parameter: Any, values: dict[str, object]) -> str:  # noqa: ANN
     """Return the source of a type parameter, such as ``T: bound``.
 
     Its bound, constraints and default appear as variables, whose values are added to `values`.
+    The receiver runs this source to recreate the parameter, or a type alias that has it.
     """
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if values.get(bound := _variable(parameter, "__bound__", values), ...) is not None:
@@ -192,6 +193,8 @@ def completed(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: AN
     """Add to cloudpickle's reduce value for a class (`found`) what cloudpickle omits.
 
     That concerns ``__slots__``, the bases of a `TypedDict`, and the members of an enumeration.
+    Without these, the receiver's copy would differ from the original. For example, objects of a
+    class with slots would get a ``__dict__``, which the sender cannot unpickle.
     """
     if isinstance(kind, enum.EnumMeta):
         return _with_members(kind, found, optional)

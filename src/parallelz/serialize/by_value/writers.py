@@ -33,7 +33,8 @@ class Assigned(NamedTuple):
     """The names of the globals that some code sets, in two sets.
 
     `bound` has those that it assigns, as in ``x = 1``. `changed` has those that it changes in
-    place, as in ``x["a"] = 1``.
+    place, as in ``x["a"] = 1``. The client records them for code that engines run, to know
+    which variables have their own values there, and to warn of conflicts with the program's.
     """
 
     bound: frozenset[str] = frozenset()  # as in ``x = 1``
@@ -118,6 +119,9 @@ def attributes_set_by(code: CodeType) -> frozenset[str]:
 
 def writers_among(functions: Iterable[FunctionType], members: Iterable[object] = ()) -> Writers:
     """Collect the code of functions and their helpers, and guess if it may change a value.
+
+    If it may, engines need a fresh copy of that global value when one of these functions is
+    redefined, because the old code may have modified theirs.
 
     Parameters
     ----------

@@ -107,7 +107,9 @@ class Property(NamedTuple):
     """The value that a `functools.cached_property` keeps in one object, which can be cleared.
 
     `attributes` is that object's ``__dict__``, and `name` is the property's name. It has
-    `cache_clear`, so it can be treated like a function of `functools.cache`.
+    `cache_clear`, so it can be treated like a function of `functools.cache`. An engine clears
+    it before a cached call if the value may be out of date, or may stem from files or variables
+    that the cache does not know about.
     """
 
     attributes: dict[str, object]

@@ -100,6 +100,9 @@ def wait_for_tick(changed_ns: int) -> None:
 def versions_behind(name: str) -> Mapping[str, str] | None:
     """Return the versions of a top-level package and of all that it requires, by name.
 
+    They enter the cache key, so that a stored result is not reused after an upgrade of one of
+    these packages.
+
     Return None if it is not installed here.
     """
     if name in sys.stdlib_module_names:

@@ -251,6 +251,9 @@ class Fingerprint:
     def _put(self, label: str, value: object, *, is_lenient: bool = False) -> str:
         """Store the digest of a value under `label`, and return the label that was used.
 
+        The digest becomes a part of the cache key, so that stored results are not reused once
+        the value changes.
+
         A label that is taken gets a number. With `is_lenient`, an object that cannot be pickled
         counts by its type, instead of raising CannotCache.
         """
@@ -419,6 +422,9 @@ class Fingerprint:
 
     def _add_chosen(self, code: list[object]) -> None:
         """Add the data that is read by `code`, which the function may pick with `getattr`.
+
+        The cache key then changes with that data, although the function does not name the code
+        that reads it.
 
         The code itself needs no digest, because the sources of its modules cover it.
         """

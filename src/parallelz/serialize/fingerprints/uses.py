@@ -120,6 +120,9 @@ class Surroundings:
     def named_by(self, texts: Iterable[str], *, are_paths: bool = False) -> Iterator[Use]:
         """Yield the files, folders and glob patterns that these strings name on this host.
 
+        The cache treats them as possible inputs of a call, so that it notices when a file such
+        as "data.csv" changes.
+
         Strings such as "." and "/" are too common to stand for all that they contain. They
         count only with `are_paths`, which says that the user has given them as path objects.
         """
@@ -189,6 +192,9 @@ class Surroundings:
 
     def stamp(self, use: Use) -> bytes:
         """Return a cheap marker of the state of a file, folder or environment variable.
+
+        While the marker stays the same, the cache knows that an input is unchanged without
+        reading it.
 
         For a file's content, it has the inode, size and times. This may wait for a tick of the
         file system's clock, so that every later change gives another marker.
@@ -290,6 +296,9 @@ class Surroundings:
 
     def _read(self, name: str, known: State | None = None) -> State | None:
         """Return the stamp and content digest of a regular file, or None for anything else.
+
+        With the digest, the cache can reuse a result whose input file has new timestamps but
+        the same content.
 
         The digest is left empty if the stamp or size already shows whether the file still has
         the state `known`. Databases give None, because closing them here would release their

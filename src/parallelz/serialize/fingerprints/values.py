@@ -202,7 +202,8 @@ class ValueHasher:
         """Return whether it matters which of two equal, hashable objects of a class is used.
 
         It does if they have attributes that can be set, or are correlated numbers of
-        `uncertainties`.
+        `uncertainties`. If so, a cache key must distinguish one object that occurs twice from
+        two equal ones.
         """
         if not self._is_former and "uncertainties.AffineScalarFunc" in _bases_of(kind):
             return True  # only one is correlated
@@ -477,7 +478,8 @@ def _bases_of(kind: type) -> list[str]:
 def is_unsteady(kind: Any) -> bool:  # noqa: ANN401 - any class
     """Return whether equal objects of a library's class may have different pickles.
 
-    `steady_state` removes the differences, such as random ids and addresses.
+    `steady_state` removes the differences, such as random ids and addresses. Otherwise equal
+    arguments would get different cache keys, and miss their stored results.
     """
     return not _STATES.keys().isdisjoint(_bases_of(kind))
 
@@ -485,7 +487,8 @@ def is_unsteady(kind: Any) -> bool:  # noqa: ANN401 - any class
 def steady_state(kind: Any, state: Any) -> object:  # noqa: ANN401 - any class and state
     """Return an object's pickled state without what differs between equal objects.
 
-    An example is the random id of an xarray file manager. `kind` is the object's class.
+    An example is the random id of an xarray file manager. `kind` is the object's class. Equal
+    objects then get the same cache key, so that their stored results are found.
     """
     for base in _bases_of(kind):
         if base in _STATES:

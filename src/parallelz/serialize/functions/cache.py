@@ -128,6 +128,9 @@ class DefinitionCache:
     def ids_reached_by(self, function: object) -> Set[int]:
         """Return the ids of the mutable objects that a function refers to, and maybe more.
 
+        A call with such an object among its arguments must be pickled together with the
+        function, or the task would get two separate copies of it.
+
         Call this right after `definition_of`, whose findings it reuses.
         """
         if (kept := self._kept_for(function)) is not None:
@@ -354,6 +357,8 @@ def _is_large(value: object) -> bool:
 
 def _large_carried_by(function: object, snapshot: Snapshot) -> list[Summary]:
     """Return the large values in a callable's closure, defaults, bound arguments or self.
+
+    Their summaries save searching these values again when the callable is pickled.
 
     Those of functions that forked workers have inherited are left out, because they are not
     sent.

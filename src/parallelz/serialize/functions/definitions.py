@@ -392,6 +392,9 @@ class _WithProgramSeeds(NamedTuple):
 class _WithLoopMode(NamedTuple):
     """A pickled function, marked so that its tasks run as those of `parallelz.map` do.
 
+    That mode makes tasks give what a plain loop gives. For example, a map does not see the
+    globals that an earlier one has assigned on the engine.
+
     `assigned` names the globals that engines reset to the program's values, once for each
     `map_id`. `data` and `buffers` are the function's pickle.
     """
@@ -454,7 +457,11 @@ class Setups(Protocol):
     module_state: Any  # a `ModuleState`, whose package builds on this one
 
     def use(self, carried: Sequence[WithSteps]) -> None:
-        """Apply the initializers and persistent values of a task, and undo those of others."""
+        """Apply the initializers and persistent values of a task, and undo those of others.
+
+        Clients and pools share engines, and each task must see the set-up that it was submitted
+        with.
+        """
 
 
 class DefinedFunction:
@@ -614,6 +621,9 @@ class DefinedFunction:
     def adopt_globals(self) -> None:
         """Keep the globals of a freshly unpickled copy of the function for the present task.
 
+        This is needed when those globals may share objects with the copy's closure or with the
+        task's arguments. Setting the earlier globals again would turn one object into two.
+
         Only functions of `functools.cache` are not replaced, so that they keep their results.
         """
         injected, withheld = self._globals
@@ -726,6 +736,10 @@ class DefinedFunction:
     def _unwrap(self, loaded: object) -> Payload | None:
         """Record what one wrapper of the function brings, and return the pickle inside it.
 
+        A client wraps a function's pickle in layers with what its tasks need, such as classes,
+        initializers and changes to modules. The engine removes them one by one to reach the
+        function.
+
         Return None if `loaded` is not a wrapper.
         """
         if type(loaded) is WithSteps:
@@ -763,6 +777,9 @@ class DefinedFunction:
 
     def _load_again(self, pickled: Payload) -> None:
         """Unpickle a fresh copy of the function for the next task.
+
+        That task then does not see what an earlier one has changed in the closure or the bound
+        object.
 
         Its globals are kept, unless they share objects with its closure or bound arguments.
         """
@@ -903,7 +920,11 @@ class FunctionTable:
         self._known.put(digest, defined, Payload(data, frames).nbytes, parts)
 
     def clear(self) -> None:
-        """Free the objects that came with functions, which may keep files open."""
+        """Free the objects that came with functions, which may keep files open.
+
+        An engine does this when its namespace is cleared, so that the table does not keep the
+        user's objects alive.
+        """
         for digest in list(self._known):
             with contextlib.suppress(KeyError):  # the I/O thread has dropped it
                 self._known.look_up(digest).clear()

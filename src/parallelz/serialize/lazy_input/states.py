@@ -46,7 +46,8 @@ class Reduction(tuple[Any, ...]):
     """How pickle would rebuild one object: its ``__reduce__`` value as a flat tuple.
 
     The form is ``(make, attributes, items, pairs, set_attributes, *args)``. `make` is None for
-    the usual ``__new__``.
+    the usual ``__new__``. A map records this for objects that its input iterator yields, to
+    notice if the iterator changes them later, and to rebuild them as they were.
     """
 
     __slots__ = ()
@@ -55,7 +56,9 @@ class Reduction(tuple[Any, ...]):
 def has_state(kind: type) -> bool:
     """Return whether objects of a class have contents that an iterator could change.
 
-    Constants, code, and the objects of parallelz, such as results and views, do not count.
+    Constants, code, and the objects of parallelz, such as results and views, do not count. Code
+    that watches objects for changes, such as the items that a map has read ahead, need not
+    record the contents of the others.
     """
     return _has_state(kind)
 
@@ -161,6 +164,9 @@ def is_array(state: State) -> bool:
 
 def parts_of(state: State) -> Value:
     """Return the objects directly inside a container, or inside an object's reduce value.
+
+    With this, a map looks inside the items from an iterator, to notice changes in nested
+    objects, too.
 
     `state` comes from `StateReader.state_of`. A dict gives its keys and then its values. Arrays
     and bytes give nothing.
@@ -291,7 +297,9 @@ _OF_CODE: dict[type, Reducer] = {
 def is_rebuilt_by_own_code(obj: object, state: State) -> bool:
     """Return whether rebuilding an object from its state runs code of its own class.
 
-    Such code, like ``__setstate__``, may change the objects that it is given.
+    Such code, like ``__setstate__``, may change the objects that it is given. When a map
+    restores an earlier item, it must therefore give that code copies, and not the program's own
+    objects.
     """
     if type(state) is not Reduction or type(obj) in _OF_CODE:
         return False

@@ -71,7 +71,8 @@ def rows_as_read(rows: Iterable[Row]) -> list[Row]:
     """Read all tuples of arguments from an iterator, each as it was when it was read.
 
     An object that the iterator has changed since then is replaced by a copy of its earlier
-    state.
+    state. Otherwise, a generator that refills one buffer would give each task of a map the last
+    contents of that buffer.
     """
     log = UndoLog()
     log.read(rows)

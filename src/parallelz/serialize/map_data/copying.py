@@ -67,6 +67,9 @@ class Copier:
     def copy(self, rows: list[Row]) -> list[Row]:
         """Return a deep copy of these tuples of arguments; shared objects stay shared.
 
+        A forked worker gives a task such a copy of the items that it has inherited, so that
+        changing them does not affect other tasks.
+
         Arguments that hold no further objects are copied without pickle, which is faster.
         """
         copies: dict[int, object] = {}

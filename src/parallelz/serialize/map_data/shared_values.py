@@ -82,6 +82,8 @@ def objects_in(columns: Iterable[Any]) -> list[object]:
 def repeated_in(columns: Iterable[object], count_min: int) -> Members:
     """Return, by id, the objects that occur at least `count_min` times in a map's inputs.
 
+    Such an object can be sent, or hashed for the cache, once instead of once for each item.
+
     An object counts as an item itself, or as a value in an item that is a short tuple, list or
     dict.
     """

@@ -47,6 +47,8 @@ class Entangled(Exception):
     """Raised if a map's large shared data cannot be sent separately from its items.
 
     That is so if the items also refer to parts of that data, as in ``(graph, graph.nodes[3])``.
+    A task would get two copies of such a part, so the map falls back to another way of sending
+    its items.
     """
 
 
@@ -266,7 +268,9 @@ class Sharing(ABC):
 def has_stand_ins(columns: Sequence[Any]) -> bool:
     """Return whether the items contain objects of parallelz, such as an `AsyncResult`.
 
-    Such an object stands for a value that is filled in only when the task is called.
+    Such an object stands for a value that is filled in only when the task is called. A map with
+    such items needs a cluster, and passes them as they are, without separating the data that
+    they share.
     """
     arguments = objects_in(columns)
     kinds = {*map(type, arguments)}

@@ -69,7 +69,8 @@ class Code:
         """Return the functions that mention the changed variable or attribute by name.
 
         For a change inside an object or container, functions that hold that object in a global,
-        a closure or a default argument count, too.
+        a closure or a default argument count, too. They are the candidates when a map decides
+        whether its tasks read or write something that the program has set in a module.
         """
         holder = change.node.value
         naming = self.by_word.get(change.names[-1], [])
@@ -97,7 +98,8 @@ class Code:
         """Return the functions whose code could have made this change.
 
         Such a function assigns the variable, as in ``global MODEL; MODEL = load()``, or adds to
-        the container, as in ``memo[x] = y``.
+        the container, as in ``memo[x] = y``. If tasks or initializers make a change themselves,
+        a map may withhold the program's value, so that workers do not skip their own set-up.
         """
         users = self.users_of(change)
         writers = [user for user in users if _writes(user, change)]
@@ -148,8 +150,10 @@ class Code:
     def may_set(self, change: Change) -> bool:
         """Return whether any function could make a change, by a wider test than `writers_of`.
 
-        Assignments by a computed name or key count, too, such as ``setattr(config, name,
-        value)`` and ``options.update(values)``.
+        Assignments by a computed name or key count, too, such as
+        ``setattr(config, name, value)`` and ``options.update(values)``. For code that has run
+        on the engines, this tells whether they may have their own value, which the program's
+        must not overwrite.
         """
         if self.writers_of(change):
             return True
@@ -258,7 +262,8 @@ def _changes_existing(function: FunctionType, holder: object) -> bool:
     """Return whether ``self.name = ...`` in `function` may change the existing object `holder`.
 
     It may in a method of that object's class. A constructor usually does not count, because it
-    sets up a new object.
+    sets up a new object. This keeps an assignment to another object's attribute of the same
+    name from counting as a write to `holder`.
     """
     if issubclass(type(holder), type):
         return False  # ``self.mass = mass`` leaves ``Model.mass`` alone

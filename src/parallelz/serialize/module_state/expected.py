@@ -72,7 +72,8 @@ def _is_uncertain(module: str, snapshot: Snapshot | None) -> bool:
     """Return whether an engine's import of a module may give other values than the program's.
 
     That is so if its snapshot was not taken at its import, or if the program had changed other
-    modules before that import.
+    modules before that import. Engines then compare the variables that the map reads with the
+    program's, and warn if they differ.
     """
     is_imported = module in user_modules.current().sources and module in sys.modules
     if not is_imported or goes_by_value(module):

@@ -175,7 +175,8 @@ class ModuleState:
         """Apply the changes that the program had while it imported the module `importing`.
 
         With "", apply those that the program has now. The import hook calls this whenever the
-        import of one of the user's modules begins or ends.
+        import of one of the user's modules begins or ends. A module that computes something
+        from a setting at its import thus gets the same value on the engine as in the program.
         """
         if (patch := self.patch) is None:
             return

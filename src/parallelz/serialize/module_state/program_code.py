@@ -58,7 +58,9 @@ class ProgramCode:
         """Return whether the program may call this function itself, outside the tasks of a map.
 
         It is enough that its code mentions the name. The mapped function does not count,
-        because the program must name it to start the map.
+        because the program must name it to start the map. If it may, a variable that the
+        function assigns may hold the user's choice, as after ``load("mine.npy")``, which
+        workers need, too.
         """
         return function.__name__ in self._words and function.__name__ != self._mapped_name
 

@@ -42,7 +42,9 @@ def values_read_by(function: object) -> Iterator[ModuleValue]:
     """Yield the variables of the user's modules and classes that a callable reads.
 
     The functions and classes that it names are searched, too. So if ``f`` calls ``lab.solve``,
-    which reads ``config.N``, both ``lab.solve`` and ``config.N`` are yielded.
+    which reads ``config.N``, both ``lab.solve`` and ``config.N`` are yielded. The client uses
+    them to warn of pitfalls, such as an unseeded random generator in a module, and to learn
+    which of the user's functions engines may run.
     """
     seen: set[int] = set()
     sent = (each for each in walk(function) if type(each) is FunctionType)
@@ -99,6 +101,8 @@ def has_variables(kind: type) -> bool:
 
 def named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[ModuleValue]:
     """Yield the variables of modules that a function names, without searching what it calls.
+
+    This is one step of the search for the variables and code that a map's tasks depend on.
 
     These are its globals, and attributes such as ``config.N``. Of the script's globals, only
     functions and classes are yielded. `readers` names the modules whose functions have led to

@@ -70,6 +70,9 @@ class SentCode:
     def add(self, function: object, values: Iterable[ModuleValue]) -> None:
         """Record a callable that engines run, and the user's functions that it leads to.
 
+        Later maps look at this code to tell which variables of modules the engines may have set
+        themselves, and should keep.
+
         `values` are the variables of modules that it reads, which may lead to further
         functions.
         """
@@ -129,7 +132,8 @@ class EngineWrites:
         """Return whether an initializer or direct call has surely assigned the variable.
 
         That is so for a cell or push that assigns it, and for a called function that assigns it
-        by name and has no branches.
+        by name and has no branches. A map then withholds the program's change, so that it does
+        not overwrite the engines' value.
         """
         if self._sent.assigns(change):
             return True
@@ -152,7 +156,8 @@ class EngineWrites:
     def _calls_setter(self, change: Change) -> bool:
         """Return whether code on the engines may have made the change through a setter.
 
-        For example, ``a.k = 1`` may store its value in ``a._k`` or in ``a._values["k"]``.
+        For example, ``a.k = 1`` may store its value in ``a._k`` or in ``a._values["k"]``. The
+        engines may then have their own value, which the program's must not overwrite.
         """
         name = str(change.place[1]).lstrip("_")
         assignments = {*self._sent.assigned}

@@ -169,7 +169,8 @@ class _Decision:
     def _is_respected(self, change: Change, set_up: FunctionType) -> bool:
         """Return whether a set-up keeps the program's value, because it only gives a default.
 
-        An example is ``if PATH is None: PATH = "."``.
+        An example is ``if PATH is None: PATH = "."``. Workers can then run that set-up
+        themselves without overwriting the value that the user has chosen.
         """
         is_tested = set_up in self._writers[change] and reads_variable(set_up, change)
         return is_tested and type(change.value) in ATOMS
@@ -240,8 +241,9 @@ class _Decision:
 def _is_guard(change: Change, writer: FunctionType) -> bool:
     """Return whether the changed variable may decide if `writer` does its work.
 
-    Examples are ``_ready`` in ``if not _ready: ...``, and ``MODEL`` in ``if MODEL is None:
-    ...``.
+    Examples are ``_ready`` in ``if not _ready: ...``, and ``MODEL`` in
+    ``if MODEL is None: ...``. If so, `writer` counts as a set-up, which a worker might skip if
+    it got the program's value of the variable.
     """
     return _is_flag(change, writer) or reads_variable(writer, change)
 

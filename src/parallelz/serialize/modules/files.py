@@ -41,6 +41,9 @@ _IMPORT = re.compile(r"^[ \t]*(?:import|from)\s.*", re.MULTILINE)
 def is_own_file(file: str | None) -> bool:
     """Return whether a file is neither in the standard library nor in an installed package.
 
+    Such a file is the user's own code, which engines may lack, so its source can be shipped to
+    them.
+
     Packages may be installed elsewhere than in this environment: for the user, in the system's
     Python, or in a directory that a cluster's administrators add to the path. Parallelz may be
     installed from a checkout.
