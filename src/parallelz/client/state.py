@@ -298,7 +298,11 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
 def _recorded(
     connection: Connection, task_ids: list[TaskId]
 ) -> tuple[dict[TaskId, Record], str]:
-    """Return the history's records of tasks by id, and a text that explains missing ones."""
+    """Return the history's records of tasks by id, and a text that explains missing ones.
+
+    With them, the client can still tell the user how a task ran and ended after the controller
+    has forgotten it.
+    """
     try:
         records = known_records(connection, task_ids, RECORD_KEYS)
     except RemoteError as error:

@@ -46,7 +46,8 @@ def start_in_profile(cluster: Cluster) -> None:
     """Make the profile directory the working directory of a local cluster's processes.
 
     Call this before the cluster starts. Otherwise they start in the program's current
-    directory.
+    directory. Workers that are kept for later maps need this on Windows, where the user could
+    not remove a directory while it is their working directory.
     """
     control = cluster._control
     assert isinstance(control, LocalControl)
@@ -57,7 +58,9 @@ def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: obj
     """Configure the processes of a cluster that runs on this host, before it starts.
 
     `fork`, if given, starts them as forks of this program instead of as new programs. `options`
-    replace fields of the cluster's `EngineOptions`.
+    replace fields of the cluster's `EngineOptions`. Pools and `parallel_map` use this for
+    internal settings of their own clusters, such as whether the workers are kept for later
+    maps.
     """
     control = cluster._control
     assert isinstance(control, LocalControl)
@@ -68,8 +71,9 @@ def configure_workers(cluster: Cluster, fork: Fork | None = None, **options: obj
 def missing_hosts(cluster: Cluster) -> str:
     """Return a text that names the hosts whose engines have failed or have not answered yet.
 
-    The text is empty if there are none. It is also empty for a cluster that was created with
-    ``host=``, because only that host knows about its engines.
+    A map that goes on with the engines of the other hosts puts this text into its warning to
+    the user. The text is empty if there are none. It is also empty for a cluster that was
+    created with ``host=``, because only that host knows about its engines.
     """
     control = cluster._control
     sets = control.engine_sets().values() if isinstance(control, LocalControl) else ()

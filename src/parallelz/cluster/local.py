@@ -244,8 +244,9 @@ class LocalControl:
     def all_connections(self) -> list[Connection]:
         """Return the connections of all clients that this process has created for the cluster.
 
-        If another `LocalControl` in this process has started the cluster, its clients are
-        included.
+        Before the cluster stops, it uses them to warn of unfinished tasks, and to tell these
+        clients why their controller is about to end. If another `LocalControl` in this process
+        has started the cluster, its clients are included.
         """
         same = {self, _started.get(self.socket_dir, self)}
         return [connection for each in same for connection in each.connections]
@@ -457,8 +458,9 @@ class LocalControl:
     def _expects_other_environment(self) -> bool | None:
         """Return whether engines have their own option `python`, `setup` or `image`.
 
-        If so, their packages may differ from those of this program. Return None if that is
-        unknown, because another program has started engines or may start them.
+        If so, their packages may differ from those of this program, so the cache waits for an
+        engine to report its versions. Return None if the options are unknown, because another
+        program has started engines or may start them.
         """
         sets = self.engine_sets().values()
         chosen: list[Mapping[str, Any]] = [
@@ -632,6 +634,7 @@ class LocalControl:
     def _attach_others(self, facts: ClusterFacts | None = None) -> None:
         """Create launchers for the controller and engines that other processes have started.
 
+        This process can then control them, for example to stop engines that it has not started.
         `facts` lists those processes. By default, it is read from the cluster file.
         """
         if (facts := facts or self._facts()) is not None:

@@ -55,6 +55,8 @@ class SliceValues:
 
         The result is the index of the range's first task, and the list of values. Return None
         if the task must be read on its own, for example because it has failed or has not ended.
+        Reading a map's values this way avoids building and unpickling an `Answer` for each
+        task.
         """
         answer = None if self._answers is None else self._answers[index]
         if not isinstance(answer, SliceAnswer):

@@ -81,7 +81,9 @@ def time_left(until_s: float | None) -> float | None:
 def places_of(submission: Submission) -> Sequence[TaskRef]:
     """Return a pair ``(submission, index)`` for each task of a submission.
 
-    The sequence is lazy, because there may be millions of tasks.
+    The functions that wait for, cancel or debug tasks take such pairs, so that they work for a
+    whole map as well as for a selection of tasks. The sequence is lazy, because there may be
+    millions of tasks.
     """
     return _Places(submission)
 
@@ -122,7 +124,11 @@ def has_failed(place: TaskRef) -> bool:
 
 
 def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> bool:
-    """Return whether the controller has confirmed that it has these tasks; if not, ask it."""
+    """Return whether the controller has confirmed that it has these tasks; if not, ask it.
+
+    `AsyncResult.sent` and `AsyncResult.wait_for_send` use this to tell when the tasks no longer
+    depend on this process.
+    """
     return all(
         connection.receipts.covers(submission.first_number + submission.count)
         for submission in submissions
@@ -160,7 +166,11 @@ def pending_ids(places: Iterable[TaskRef]) -> list[TaskId]:
 
 
 def pending_spans(places: Iterable[TaskRef]) -> list[TaskSpan]:
-    """Return the unfinished tasks as ranges of ids, for a message to the controller."""
+    """Return the unfinished tasks as ranges of ids, for a message to the controller.
+
+    A request to abort or cancel names its tasks this way, which keeps it small even for a long
+    map.
+    """
     if isinstance(places, _Places):  # without an id for each task of a long map
         session_id, numbers = places.submission.session_id, places.submission.pending_numbers()
         return [(session_id, first, last + 1) for first, last in ranges(numbers)]
@@ -229,7 +239,9 @@ def watching(
 def noted_ends(places: Sequence[TaskRef]) -> Iterator[deque[int]]:
     """Yield a deque that collects the index in `places` of each task that has ended.
 
-    It starts with the tasks that have ended already, and grows while the block runs.
+    It starts with the tasks that have ended already, and grows while the block runs. A caller
+    can thus yield results as they finish, or track progress, without checking every task again
+    and again.
     """
     numbers = {place: number for number, place in enumerate(places)}
     ended: deque[int] = deque()
@@ -353,7 +365,8 @@ def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], boo
     """Return a function that checks whether `is_over` is true for all items.
 
     Once it is true for an item, it must stay so, because each check continues where the last
-    one stopped.
+    one stopped. A wait checks its condition again and again, and this keeps those checks cheap
+    even for many tasks.
     """
     count = 0
 

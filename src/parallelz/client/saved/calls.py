@@ -101,7 +101,8 @@ def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask
 def _records(saved: SavedMap, kind: str, names: Iterable[K]) -> dict[K, Stored]:
     """Fetch stored calls, functions or shared data of a saved map, and return them by name.
 
-    `kind` is "call", "definition" or "blob". Raise NotRecorded if one is missing.
+    `kind` is "call", "definition" or "blob". Raise NotRecorded if one is missing. The missing
+    items of the map are rebuilt as tasks from these records, so that they can run again.
     """
     keys = {name: key_of(kind, name) for name in names}
     found = saved.find_calls(keys.values())

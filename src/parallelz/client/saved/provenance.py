@@ -237,7 +237,8 @@ def _set_up_of(connection: Connection, names: set[str] | None) -> dict[str, _Set
     """Return digests of the client's initializers and of variables it has set on engines.
 
     Only the variables in `names` are included, or all if that is None. The keys are labels for
-    messages.
+    messages. A saved map stores these digests, so that a later program that completes the map
+    can warn if it has set up the engines differently.
     """
     found = {}
     for function, call, _ in connection.initializers.origins():

@@ -115,7 +115,8 @@ class Sidecars:
     def start_here(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> None:
         """Start a process of dask or Ray on the client's host, which has no engine.
 
-        Raise ClusterError if the `chosen` engines cannot connect to this host.
+        Ray needs this, because a program can use a Ray cluster only through a node on its own
+        host. Raise ClusterError if the `chosen` engines cannot connect to this host.
         """
         assert self._link is not None
         ip = self._link.getsockname()[0]
@@ -134,7 +135,10 @@ class Sidecars:
 
     @property
     def late_count(self) -> int:
-        """How many processes of dask or Ray still wait, because their engines are busy."""
+        """How many processes of dask or Ray still wait, because their engines are busy.
+
+        The user is warned of these, and the start of Ray does not wait for them.
+        """
         return sum(not result.ready() for result in self._late)
 
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
@@ -225,7 +229,10 @@ class Sidecars:
 
     @property
     def are_alive(self) -> bool:
-        """Whether the first process of dask or Ray, which the others need, is still running."""
+        """Whether the first process of dask or Ray, which the others need, is still running.
+
+        If so, a repeated request to start dask or Ray can reuse the running processes.
+        """
         return self._watcher.is_alive()
 
     def _watch(self) -> None:

@@ -394,7 +394,11 @@ class ViewPool:
 
 
 def call_unpacked(function: Callable[..., T], arguments: Iterable[object]) -> T:
-    """Return ``function(*arguments)``, for a `starmap` that sends each tuple as a whole."""
+    """Return ``function(*arguments)``, for a `starmap` that sends each tuple as a whole.
+
+    This is needed when the items cannot be split into one sequence per argument, for example
+    because their lengths differ.
+    """
     return function(*arguments)
 
 

@@ -17,7 +17,10 @@ __tracebackhide__ = is_parallelz_error
 
 
 class ClientViews:
-    """Caches the views that a client's methods use, one for each choice of engines."""
+    """Caches the views that a client's methods use, one for each choice of engines.
+
+    Calls such as `Client.apply` thus need not create a new view each time.
+    """
 
     def __init__(self) -> None:
         self._views: dict[object, DirectView | LoadBalancedView] = {}

@@ -68,7 +68,10 @@ def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
 
 
 class HasMetadata(Protocol):
-    """A task's result whose `metadata` says when it ran, such as an `AsyncResult`."""
+    """A task's result whose `metadata` says when it ran, such as an `AsyncResult`.
+
+    `plot_dag` needs only this much of a result to draw when and where each task of a graph ran.
+    """
 
     @property
     def metadata(self) -> object:

@@ -325,7 +325,8 @@ class View(ABC):
         """Return a copy of the view whose maps use the settings in `mode`.
 
         These say, for example, whether tasks get copies of their data, and whether changes to
-        the user's modules are sent.
+        the user's modules are sent. `parallel_map` uses this to get the behaviour that it needs
+        without changing the original view.
         """
         view = copy.copy(self)
         view._mode = mode
@@ -1123,7 +1124,9 @@ class View(ABC):
     def _submitter(self) -> Callable[..., Submission]:
         """Return a function ``submit(function, call)`` that uses the view's current options.
 
-        For a balanced view, that function also accepts several calls.
+        For a balanced view, that function also accepts several calls. `imap` and executors
+        submit their tasks later, one after another, and use this to do so for either kind of
+        view.
         """
 
     @overload

@@ -122,7 +122,9 @@ def connect_to_host(where: Sequence[Any], timeout_s: float, **unusable: object) 
 def _at_address(info: ConnectionInfo, url: str, path: Path) -> ConnectionInfo:
     """Return connection info with the same secrets, but with the TCP address `url`.
 
-    Raise ConnectionFileError if `url` is invalid, or if the file `path` has no keys for TCP.
+    This is needed when the user gives `Client` an address such as ``tcp://host:port``, because
+    the keys must still come from the profile's connection file. Raise ConnectionFileError if
+    `url` is invalid, or if the file `path` has no keys for TCP.
     """
     if not _ADDRESS.fullmatch(url):
         raise ConnectionFileError(

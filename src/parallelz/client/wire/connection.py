@@ -452,6 +452,9 @@ class Connection:
     ) -> list[Submission]:
         """Submit prepared tasks that may depend on each other, all or none.
 
+        A task graph needs this, because the options of its tasks must name the ids of their
+        predecessors. Resubmitted tasks and saved maps use it, too.
+
         Parameters
         ----------
         options_for
@@ -483,8 +486,9 @@ class Connection:
     ) -> PreparedTask:
         """Pickle a function and its arguments now, to submit them later.
 
-        `submit_prepared` takes the result. `is_direct` says that the call is for particular
-        engines.
+        A caller with several tasks, such as a task graph, can thus find pickling errors before
+        it has submitted any of them. `submit_prepared` takes the result. `is_direct` says that
+        the call is for particular engines.
         """
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
@@ -544,8 +548,9 @@ class Connection:
     ) -> Iterator[list[PreparedTask]]:
         """Pickle calls one by one, and yield them in groups of about `SLICE_BYTES`.
 
-        Direct calls are yielded as one group. A SerializationError gets the index of its call,
-        counted from `first_index`.
+        A map can thus send its first groups, and the engines can begin, while later calls are
+        still being pickled. Direct calls are yielded as one group. A SerializationError gets
+        the index of its call, counted from `first_index`.
         """
         made: list[PreparedTask] = []
         nbytes = 0

@@ -151,7 +151,8 @@ class HeldResults:
     def _is_wanted(self, ref: weakref.ref[Submission]) -> bool:
         """Return whether the program may still read a submission's results.
 
-        It cannot if they are kept only as arguments of other tasks.
+        It cannot if they are kept only as arguments of other tasks. Such results need not be
+        copied from the engines' hosts to this process.
         """
         submission = ref()
         if submission is None:

@@ -118,7 +118,11 @@ class OutageNotice:
 
 
 class EndWatcher(Protocol):
-    """An object that must learn when a client's connection to its controller has ended."""
+    """An object that must learn when a client's connection to its controller has ended.
+
+    No result can arrive after that, so it must fail its futures or wake its waiters, which
+    would otherwise hang.
+    """
 
     def take_end(self, reason: str) -> None:
         """React to the end of the client's connection, after which no result can arrive.
@@ -220,7 +224,11 @@ class Pump:
     # -- for any thread --------------------------------------------------------------------
 
     def put(self, message: Message) -> None:
-        """Queue a message for the controller, behind the submissions that are not sent yet."""
+        """Queue a message for the controller, behind the submissions that are not sent yet.
+
+        Use this when the order matters, as for a request to confirm the tasks that were
+        submitted before it.
+        """
         self.waiting.append((message, ()))
         self.wake()
 
@@ -386,7 +394,9 @@ class Pump:
     def _became_driver(self, is_done: Callable[[], bool], left_s: float) -> bool:
         """Become the thread that sends and receives messages, if no other one is; return True.
 
-        Otherwise wait up to `left_s` for a change, and return False.
+        Otherwise wait up to `left_s` for a change, and return False. A thread that waits for a
+        result tries to receive it itself, which saves the delay of a handover from the
+        background thread.
         """
         with self._lock:
             if is_done():  # the driver has just handled the answer, and woken the waiters
@@ -625,7 +635,8 @@ class Pump:
     def _is_full(self, link: PeerLink[ToClient]) -> bool:
         """Return whether the controller accepts no more messages on a link for now.
 
-        While the client is closing, this is False, so that everything is sent.
+        This provides backpressure: while the link is full, further submissions stay in the
+        client's queue. While the client is closing, this is False, so that everything is sent.
         """
         return not (link.has_room or self._is_closing)
 

@@ -128,7 +128,9 @@ def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskI
 def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
     """Ask the controller about its state, and return the answer as the type `kind`.
 
-    `question` is a topic such as "overview", with any further fields of `AskState`.
+    `question` is a topic such as "overview", with any further fields of `AskState`. The client
+    learns this way what only the controller knows, such as why a task is waiting, or which
+    clients are connected.
     """
     answer: T = connection.answer_to(lambda number: AskState(number, *question, **more), kind)
     return answer
@@ -137,8 +139,9 @@ def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any
 class OverviewPoller:
     """Asks how busy a cluster is, without ever waiting for long.
 
-    There is only one open request at a time, so that a controller that was unreachable does not
-    have to answer many old ones.
+    Code that asks repeatedly, such as a live table of the engines, uses this to stay responsive
+    while the controller is away. There is only one open request at a time, so that a controller
+    that was unreachable does not have to answer many old ones.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -172,7 +172,9 @@ class Autoscaler:
     def _is_growing(self, count: int, now_s: float) -> bool:
         """Return whether engines that were started earlier may still join the cluster.
 
-        `count` is the number of engines that the cluster has now.
+        Scaling leaves the number of engines unchanged meanwhile, so that it does not start
+        engines twice for the same waiting tasks. `count` is the number of engines that the
+        cluster has now.
         """
         if self._engine_sets.replaceable() and not self._engine_sets.has_running:
             return False  # the first jobs have ended

@@ -261,7 +261,9 @@ class Recording:
     ) -> bool:
         """Whether the history keeps these arguments too, given the limit for one call.
 
-        One call may arrive in many messages, which all have the same time of submission.
+        The limit keeps a single large map from filling the history. Beyond it, only the sizes
+        of the arguments are recorded. One call may arrive in many messages, which all have the
+        same time of submission.
         """
         call, used = self._calls.get(session_id, (0.0, 0))
         if call != message.submitted_s:
@@ -318,8 +320,9 @@ class Recording:
     ) -> None:
         """Record in the history that several tasks of the client `session_id` have ended.
 
-        The answer must have been queued for that client before. `engine` and `client` are None
-        if they are gone.
+        Their outcomes can then be looked up later, and a restarted controller knows that they
+        need not run again. The answer must have been queued for that client before. `engine`
+        and `client` are None if they are gone.
         """
         item: RecordItem | None = None
         if self._start is not None:
@@ -415,6 +418,9 @@ class Recording:
     ) -> None:
         """Record that an engine is lost, after the outcomes of tasks that are still waiting.
 
+        The order matters because a restarted controller waits only for the engines that the
+        history lists as present, and would otherwise run those tasks again.
+
         `engine` is None if there is nothing to record. `report` is the supervisor's message
         about the loss, which is acknowledged once all this is stored.
         """
@@ -431,7 +437,8 @@ class Recording:
         """Call `act` after all delayed outcomes of tasks have been queued for the history.
 
         An outcome is delayed until its saved map is on the disk, or the recorder has room for
-        it.
+        it. A query or the record of a lost engine must not overtake these outcomes, or tasks
+        that have ended would seem to be lost.
         """
         self.unsaved.call_after(partial(self._unclaimed.call_when_recorded, act))
 
@@ -719,7 +726,11 @@ class Recording:
         return min(failed_s, self._progress_s + max(unrecorded_s, STUCK_S))
 
     def _ack_unrecorded(self) -> None:
-        """Stop waiting for the failed recorder: acknowledge all messages, and warn users."""
+        """Stop waiting for the failed recorder: acknowledge all messages, and warn users.
+
+        Acknowledgements normally wait until the history has stored a message, so a broken
+        history would otherwise stall the cluster.
+        """
         self._is_holding_back = False
         self._caught_up_count = -1
         self._unclaimed.record_more()

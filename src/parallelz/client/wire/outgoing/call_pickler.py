@@ -97,8 +97,10 @@ class Seen:
     def note(self, argument: object, *, takes_bytes: bool) -> bool | None:
         """Remember an argument of a call; return whether no earlier call had the same object.
 
-        Return None if the object cannot be tracked, because it allows no weak reference. With
-        `takes_bytes`, large strings and bytes are tracked anyway, by a sample of their content.
+        This recognizes a large argument that is passed repeatedly, so that it need not be sent
+        with every call. Return None if the object cannot be tracked, because it allows no weak
+        reference. With `takes_bytes`, large strings and bytes are tracked anyway, by a sample
+        of their content.
         """
         key = id(argument)
         if isinstance(argument, bytes | bytearray | str):  # these have no weak references

@@ -232,8 +232,9 @@ def _copied(pickled: Nested) -> Nested:
 def _without_replaced(entries: list[_Entry], number: int) -> list[_Entry]:
     """Return the entries without the earlier pushes that the push `number` has overwritten.
 
-    Earlier pushes stay if an initializer, or a push of an attribute such as ``a.b``, comes in
-    between, because that may need their values.
+    Otherwise repeated pushes of one name would pile up, and new engines would get all of the
+    outdated values. Earlier pushes stay if an initializer, or a push of an attribute such as
+    ``a.b``, comes in between, because that may need their values.
     """
     place = next((i for i, each in enumerate(entries) if each.step.number == number), 0)
     kept = list(entries)

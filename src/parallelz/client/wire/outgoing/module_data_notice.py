@@ -24,7 +24,9 @@ class ModuleDataNotice:
     """Measures how long maps take to find and pickle the changes to modules.
 
     That time counts as lost if it is longer than all that the program has done since the
-    previous search, including the previous map's own work.
+    previous search, including the previous map's own work. Once much time has been lost, a
+    single notice tells the user which large variable is the likely cause, and how to avoid the
+    cost.
     """
 
     def __init__(self) -> None:

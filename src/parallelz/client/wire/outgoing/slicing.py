@@ -297,7 +297,9 @@ class PreparedTask(NamedTuple):
     """A task whose function and arguments are pickled, but which has no task number yet.
 
     `definition` is the function, and `payload` has the arguments. `call` lists the other tasks
-    whose results are among the arguments, or is None if there are none.
+    whose results are among the arguments, or is None if there are none. Keeping pickling apart
+    from submission lets a caller find pickling errors first, and then submit several tasks
+    together, all or none.
     """
 
     definition: Definition
@@ -357,7 +359,9 @@ class OpenMap:
     ) -> tuple[Submission, Item]:
         """Add the tasks in `part` to the map; return their submission and their message.
 
-        They are numbered from `number` on. The caller must hold the connection's lock.
+        They are numbered from `number` on. The caller must hold the connection's lock. A map is
+        submitted in such parts so that engines can begin while its later items are still being
+        pickled.
         """
         session_id, now_s, options = self._ledger.session_id, self._now_s, self._options
         last = self._growing

@@ -129,7 +129,8 @@ class PackageVersions:
     def _ours_unless(self, package: str, version: str) -> str:
         """Return this program's version of a package if it differs from an engine's `version`.
 
-        Return "" if they agree, or if this program lacks the package.
+        The result goes into the warning that an engine has another version of a package that
+        the tasks use. Return "" if they agree, or if this program lacks the package.
         """
         from parallelz.serialize.fingerprints.environment import differs_from_ours, our_version
 

@@ -40,8 +40,9 @@ REMEMBERED_SLACK = 1024  # how many submissions to add before looking for droppe
 class AwaitedTasks(Mapping[int, Submission]):
     """The submission of each unfinished task, by its number and in order.
 
-    A map is one entry, however long it is. Threads that submit add tasks, the thread that
-    receives messages removes them, and any thread may read.
+    The client looks up here where an arriving result belongs, and which tasks it must still
+    wait for. A map is one entry, however long it is. Threads that submit add tasks, the thread
+    that receives messages removes them, and any thread may read.
 
     Attributes
     ----------
@@ -281,7 +282,8 @@ class Ledger:
         """Record the controller's greeting, which shows that one of the two links is open.
 
         On the control link (`is_control`), also update the known engines from the greeting's
-        list, because some may have joined or left while the client was disconnected.
+        list, because some may have joined or left while the client was disconnected. A new
+        `Client` waits for the greetings to know that it is connected.
         """
         if is_control:
             present = {engine.engine_id for engine in welcome.engines}

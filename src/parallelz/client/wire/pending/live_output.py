@@ -133,7 +133,8 @@ class LiveTask(msgspec.Struct):
 def published(parts: list[Published]) -> dict[str, object] | SerializationError:
     """Return all data that a task has published, with the latest value of each name.
 
-    If it cannot be unpickled, return a SerializationError that says why.
+    The user reads this as ``data`` in the task's metadata, for example to follow its progress
+    while it runs. If the data cannot be unpickled, return a SerializationError that says why.
     """
     data: dict[str, object] = {}
     for part in parts:

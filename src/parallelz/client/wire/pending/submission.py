@@ -96,6 +96,9 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
 class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     """The results of consecutive tasks of a map that have all succeeded without output.
 
+    They arrive together and share this one object, because an `Answer` for each task would take
+    much memory in a large map.
+
     Attributes
     ----------
     first, end
@@ -447,7 +450,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
         That is so if the map was split into single results, and the program has dropped those.
         With `is_read`, it is also so without a split, because the map's only reader has
-        unpickled them.
+        unpickled them. A large map thus need not keep all its results in memory while the
+        program works through them.
         """
         holds, several = self.holds, self.several
         if holds is None or several is None or holds.get(None, [] if is_read else None) != []:
