@@ -180,6 +180,9 @@ class Throttles:
     def is_full(self, function: str, host: Host, lent: Iterable[Engine] = ()) -> bool:
         """Return whether a host runs as many tasks of a function as its memory allows.
 
+        The scheduler then places no further task of that function there, so that the host does
+        not run out of memory.
+
         Tasks on the engines in `lent` do not count, because they only wait for other tasks.
         """
         if (limit := self.limit(function, host)) is None:

@@ -72,6 +72,8 @@ def logs_of(cluster: WatchedCluster) -> list[Log]:
 def _engine_id(path: Path, nbytes: int) -> int | None:
     """Return the id of the engine that writes the log `path`, from its first `nbytes`.
 
+    The dashboard can then list the log under its engine instead of its file name.
+
     Return None if it is not an engine's log, or the engine has not joined the cluster yet.
     """
     if not path.name.startswith("ipenginez-"):

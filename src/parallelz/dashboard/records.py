@@ -103,11 +103,17 @@ class Records:
     # -- runs ------------------------------------------------------------------------------
 
     def runs(self) -> list[RecordedRun]:
-        """Return each recorded life of the cluster, from start to stop, the latest first."""
+        """Return each recorded life of the cluster, from start to stop, the latest first.
+
+        The dashboard's pages need this list to show the tasks of an earlier life, too.
+        """
         return self._history().runs()
 
     def stream(self, number: int) -> TaskStream:
         """Return a reader of the tasks that end in one life of the cluster.
+
+        The dashboard draws its chart of tasks from this reader, which is kept between requests
+        so that a page can ask for new tasks only.
 
         `number` selects that life; 0 means the latest.
         """

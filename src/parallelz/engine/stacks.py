@@ -148,6 +148,9 @@ def calls_in_task(
 ) -> list[StackEntry]:
     """Return the part of the main thread's stack that belongs to the running task.
 
+    A user who asks what a task is doing thus sees their own code, and not the engine's loop
+    around it.
+
     That is what follows the first frame in one of `runner_files`, without the frames of
     parallelz. The list is empty if no task is running.
     """
@@ -302,6 +305,9 @@ def parse_dump(
 ) -> Stacks:
     """Turn the output of `faulthandler` for the main thread into the stack of its task.
 
+    This shows the user where a task is when its worker cannot report that itself, for example
+    because the task holds the GIL.
+
     The task's frames are those that the code in `runner_files` has called. `remark` is a note
     for the user, which the result carries.
     """
@@ -320,5 +326,9 @@ def parse_dump(
 
 
 def _unescaped(name: str) -> str:
-    """Decode the escapes that `faulthandler` writes for letters that are not ASCII."""
+    """Decode the escapes that `faulthandler` writes for letters that are not ASCII.
+
+    A report on what a task is doing then shows the names of files and functions as the user
+    wrote them.
+    """
     return _ESCAPE.sub(lambda found: chr(int(found[0][2:], 16)), name)

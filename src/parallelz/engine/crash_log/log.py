@@ -285,6 +285,9 @@ class CrashLog:
     def add(self, session_id: SessionId, number: int) -> int:
         """Record that a task is about to start; return its position among all started tasks.
 
+        If the engine dies, its supervisor can thus tell which tasks had started, and which were
+        only waiting and can run elsewhere.
+
         `session_id` and `number` are the two parts of the task's id. Pass the returned position
         to `finish` when the task has ended.
         """
@@ -434,6 +437,9 @@ class CrashLog:
 
     def results(self, series: Series, first: int, last: int) -> tuple[float, Times, Items]:
         """Return the start time, completion times and results of some tasks of a series.
+
+        The engine writes the results of a batch straight into the log, and reads them back here
+        to send them to the controller.
 
         `first` and `last` are the positions of these tasks among all that the engine has
         started. The start time is that of the first one.

@@ -317,6 +317,9 @@ class Downloads:
     def obey(self, order: FetchValue) -> None:
         """Begin to fetch a large value from another host, as the controller has ordered.
 
+        Tasks on this host that need the value can start once the controller learns that it has
+        arrived.
+
         A download that has begun continues from the order's source. If the value is here
         already, only report that.
         """
@@ -371,7 +374,10 @@ class Downloads:
             self._to_controller(FetchEnded(piece.key, download.order.number, seconds))
 
     def _pause(self, download: Fetching, obstacle: Obstacle, cause: str) -> None:
-        """Tell the controller why a download is stuck, and pause it until the next order."""
+        """Tell the controller why a download is stuck, and pause it until the next order.
+
+        The controller can then react to the obstacle, for example by naming another source.
+        """
         order = download.order
         self._to_controller(FetchEnded(order.key, order.number, 0.0, obstacle, cause))
         download.redirect(FetchValue(order.key, order.nbytes, "", 0))

@@ -50,6 +50,9 @@ class DrawWatch:
     def follow(self, owner: object, modules: Collection[str]) -> None:
         """Watch the global generators of these modules, such as "random", from now on.
 
+        The purpose is to warn the user if tasks draw from a generator that only the program has
+        seeded: that seed does not reach the tasks, so their numbers differ in each run.
+
         `owner` identifies whose tasks run next. A call with the same owner does nothing, and
         one without modules ends the watch.
         """
@@ -101,6 +104,9 @@ class _Numpy:
     def _key(self) -> object:
         """Return a value that changes whenever numpy's global generator draws a number.
 
+        Comparing two such values shows whether tasks have drawn numbers, which is needed to
+        warn that the program's seed does not reach them.
+
         Return None if the user has replaced the default algorithm, MT19937.
         """
         bits = self._module.get_bit_generator()
@@ -139,6 +145,9 @@ class _SeedCounter(random.Random.__base__):  # type: ignore[misc, name-defined]
 
     Replacing `random.seed` would miss programs that have imported it by name. So this class is
     inserted as a base behind `Random`, whose own ``seed`` calls this one through `super`.
+
+    If the generator's state changes while the count does not, a task has drawn numbers without
+    seeding. The user can then be warned that the program's seed does not reach the tasks.
     """
 
     count = 0

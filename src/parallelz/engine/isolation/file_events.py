@@ -110,6 +110,9 @@ class Files:
 
         An absolute path stays absolute. A relative one becomes relative to the directory in
         which the task began, even if the task has changed its directory since.
+
+        The cache needs such names to find the task's files again when it checks whether a
+        result is still valid.
         """
         name = normal(os.fsdecode(path))
         if not is_anchored(name) and (cwd := working_directory()) != self.here.cwd:
@@ -124,6 +127,8 @@ class Files:
 
     def read(self, role: int, path: Any, stack: Iterable[FrameType] = ()) -> None:  # noqa: ANN401
         """Record that the task has read a file or folder, unless the task has created it.
+
+        The task's cached result is valid only as long as this input does not change.
 
         `role` says what the task has looked at, such as the `CONTENT` or only the `SIZE`.
         `stack` has the user's frames that have led to the access.
@@ -227,6 +232,9 @@ class Files:
     def _start(self, event: str, args: tuple[Any, ...], stack: list[FrameType]) -> None:
         """Record the files that a new subprocess may use: its program, folder and arguments.
 
+        The engine cannot see which files the subprocess opens, but the task's cached result
+        must become invalid when they change.
+
         `event` and `args` are those of the audit event that starts the subprocess.
         """
         command: Any = args[0] if event == "os.system" else args[1] if args else ()
@@ -259,6 +267,9 @@ class Files:
 
         These are the folders among `paths`, and the parent folder of a file among `paths` if a
         string of the task names that folder, too.
+
+        The engine cannot see which files a subprocess opens. The recorded state lets it find
+        out afterwards which ones have changed, for the task's cached result.
         """
         names = [*map(self.name_of, paths)]
         named = {self.here.path(name) for name in (*self.folders, *self.named_folders)}

@@ -118,6 +118,8 @@ class Observer:
     def wrap(self, function: Callable[..., object]) -> Callable[..., object]:
         """Wrap a task's function, so that its result carries a report of the files it used.
 
+        The client needs the report to tell later whether the cached result is still valid.
+
         If there is nothing to report, the wrapper returns the plain result.
         """
 
@@ -175,6 +177,9 @@ class Observer:
         Also clear each memoized function that unobserved code has filled, because nobody knows
         which files went into it. That happens only if `is_before`, which means before the first
         task.
+
+        A result that was computed from other values than the client's must not be cached under
+        the client's key.
         """
         expected, self._module_count = self._expected, len(sys.modules)
         for label, _, value in self._parts():
@@ -375,6 +380,9 @@ def _mark_of(value: Any) -> tuple[int, int]:  # noqa: ANN401 - any object
 
 def _loaded(files: Files, name: str, memory: Any) -> dict[Use, State]:  # noqa: ANN401 - any object
     """Return the files that a task has read to fill a memoized function or a variable.
+
+    A later task that uses this data opens no file, but its cached result still depends on these
+    files.
 
     `memory` is that function or the variable's value, and `name` is its name. If no code that
     uses the variable has read a file, all of the task's input files count.

@@ -26,6 +26,8 @@ _own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
 def draw_other_numbers(*, unless_seeded: bool = False) -> None:
     """Reseed the generators of numpy and torch after a fork; `random` does this itself.
 
+    Otherwise all forks would inherit the same state, and draw the same numbers.
+
     Parameters
     ----------
     unless_seeded

@@ -38,6 +38,9 @@ class _Child(ISpawnableSeedSequence):
 
     It has a shortcut for the state that the generator PCG64 asks for, and forwards everything
     else to a real `SeedSequence`.
+
+    It gives an item of a seeded map its generator for `rng`. Creating a real child would take
+    longer than all the rest of a short task.
     """
 
     def __init__(self, seed: Seed, index: int) -> None:
@@ -66,6 +69,9 @@ class _Child(ISpawnableSeedSequence):
 def _states(seed: Seed, block: int) -> Any:  # noqa: ANN401 - an array
     """Return the PCG64 seeds of 256 consecutive children of ``SeedSequence(seed)``.
 
+    Each item of a seeded map that calls `rng` needs one child, and numpy is slow at creating
+    them one by one.
+
     The first child has the index ``256 * block``. Each row has the four 64-bit words of one
     child.
     """
@@ -80,6 +86,9 @@ def _states(seed: Seed, block: int) -> Any:  # noqa: ANN401 - an array
 
 def _hashed(words: Any, constants: tuple[int, int], first: int, count: int) -> Any:  # noqa: ANN401
     """Apply the hash of numpy's `SeedSequence` to `count` columns of 32-bit words at once.
+
+    This lets the seeds for many items of a seeded map be computed together, with the same
+    numbers as numpy's but faster.
 
     The hash uses another key for each word. `constants` are the first key and the factor from
     one key to the next, and `first` is how many keys were used earlier.

@@ -46,7 +46,8 @@ def prepare(function: object) -> list[Any]:
     """Give the sets of strings that a function uses the same order in each process.
 
     Return the lists and arrays that the function may shuffle, which the caller must restore
-    after each call. There are none unless its code contains the name ``shuffle``.
+    after each call. There are none unless its code contains the name ``shuffle``. Both keep the
+    results of a seeded map from depending on which worker runs which item.
     """
     data: list[Any] = []
     found = walk(function, lambda each: data.append(each) or ())  # type: ignore[func-returns-value]
@@ -115,6 +116,9 @@ def order_sets(values: Iterable[Any]) -> tuple[Any, ...] | None:
 
 def _in_order(value: Any) -> Any:  # noqa: ANN401 - any object
     """Rebuild a frozenset of strings so that it iterates in the same order in each process.
+
+    Otherwise a seeded task that picks from such a set could give different results on different
+    workers.
 
     For a code object, do so with the frozensets among its constants. Return other values
     unchanged.

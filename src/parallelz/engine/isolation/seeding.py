@@ -287,8 +287,8 @@ def _numba() -> Library:
 def _numba_generators() -> list[int]:
     """Return the addresses of numba's two random generators for this thread.
 
-    Compiled code uses them in place of `numpy.random` and `random`. The list is empty if numba
-    is not loaded.
+    Compiled code uses them in place of `numpy.random` and `random`. A seeded task must
+    therefore seed them, too, to be repeatable. The list is empty if numba is not loaded.
     """
     numba = _numba()
     return [] if numba is None else [numba.rnd_get_np_state_ptr(), numba.rnd_get_py_state_ptr()]

@@ -34,6 +34,8 @@ def loaded_packages() -> tuple[str, ...]:
 
     Only the innermost public packages are named, such as ``scipy.stats`` but not ``scipy``.
     Importing them imports the others, and the names must fit on a command line.
+
+    Engines can preload these packages, so that their tasks need not wait for the imports.
     """
     names = set()
     for name, module in sys.modules.copy().items():
@@ -59,6 +61,9 @@ def shared_modules(options: EngineOptions) -> tuple[list[str], list[str]]:
     """Return the modules to import before the fork: those named by the user, and the others.
 
     Each engine imports the remaining named modules itself, after its startup code.
+
+    Modules that are imported before the fork are loaded once for all engines of a supervisor,
+    which then start faster.
     """
     if options.preload is False or options.startup_file or options.startup_code:
         return [], []  # startup code may set variables that an import reads

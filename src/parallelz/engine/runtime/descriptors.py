@@ -24,6 +24,9 @@ _TAIL_BYTES = 256
 def new_files(prefix: str = "") -> list[int]:
     """Create the two files that capture an engine's stdout and stderr; return descriptors.
 
+    Files also catch what subprocesses and C code write, and another process can still read them
+    after the engine has crashed.
+
     The files are in memory. If `prefix` is given, they are on disk, and their paths begin with
     it.
     """

@@ -50,6 +50,9 @@ def _reading(method: Callable[..., object]) -> Callable[..., Any]:
 class _Arguments(list[str]):
     """A `sys.argv` that notes which of the user's files reads it during its import.
 
+    A module of `preload` that reads it is refused: the program's command line arrives only with
+    its tasks, so the module would silently see the engine's arguments.
+
     Afterwards it follows `sys.argv`, because ``from sys import argv`` keeps this object.
     """
 
@@ -74,6 +77,9 @@ class _Arguments(list[str]):
         """Record which of the user's files is reading `sys.argv` during the import.
 
         After the import, copy the current `sys.argv` into this list instead.
+
+        The record is used to refuse a module of `preload` that would see the engine's command
+        line instead of the program's.
         """
         if self.is_importing:
             self._note_reader()

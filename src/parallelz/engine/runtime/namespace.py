@@ -51,7 +51,11 @@ class Namespace(_Mapping):  # type: ignore[misc]
         Names.__setitem__(self, "__builtins__", names["__builtins__"])
 
     def _settled(self) -> Names:
-        """Return the engine's variables, after adding those that C code has stored here."""
+        """Return the engine's variables, after adding those that C code has stored here.
+
+        This object is only a view of the module's variables. C code such as ``exec`` bypasses
+        its methods, so its assignments would otherwise be missed.
+        """
         if Names.__len__(self) > 1:
             for name in [name for name in Names.keys(self) if name != "__builtins__"]:
                 self._names[name] = Names.pop(self, name)

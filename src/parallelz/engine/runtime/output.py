@@ -197,6 +197,9 @@ class TaskStream(io.TextIOBase):
     def read_descriptor(self) -> bool:
         """Add what subprocesses and C code have written; return whether there was anything.
 
+        They write to the file descriptor and bypass this stream, so their text would otherwise
+        be missing from the task's output.
+
         The caller must hold the lock.
         """
         if self.descriptor is None or not self.descriptor.has_news():
@@ -229,7 +232,8 @@ class TaskStream(io.TextIOBase):
     def _sort_in(self) -> None:
         """Move the buffered writes into the task's output, except lines that may still change.
 
-        A progress bar is such a line.
+        A progress bar is such a line. Holding it back keeps its many intermediate states out of
+        the text that is shown to the user.
         """
         text = sendable_text("".join(self._new))  # now, because it changes the length
         self._new.clear()
@@ -307,7 +311,11 @@ class _BytesStream(io.BufferedIOBase):
 
 
 def _encode_shown(item: dict[str, object], room: int = DISPLAYS_BYTES_MAX) -> bytes:
-    """Encode a displayed object as msgpack, or a note if that fails or exceeds `room` bytes."""
+    """Encode a displayed object as msgpack, or a note if that fails or exceeds `room` bytes.
+
+    The client shows it as part of the task's output. With the note, a bad or huge display does
+    not make the task fail.
+    """
     try:
         encoded = msgspec.msgpack.encode(item, enc_hook=repr)
     except BaseException as error:  # noqa: BLE001 - the user's __repr__ may raise SystemExit
@@ -346,7 +354,10 @@ class RunningTask(Protocol):
 
     @property
     def run(self) -> int:
-        """The number of this attempt at the task, which changes when the task is retried."""
+        """The number of this attempt at the task, which changes when the task is retried.
+
+        Live output carries it, so that the output of different attempts can be told apart.
+        """
 
 
 class TaskOutput:
@@ -777,6 +788,9 @@ def track_figures() -> None:
 
 def _is_pickled_by_engine(frame: FrameType | None) -> bool:
     """Return whether the engine is pickling a figure as a result, judging by the call stack.
+
+    A figure that is returned must stay out of the task's output, where the user would see it a
+    second time.
 
     Return False if the task itself copies, saves or publishes the figure.
     """

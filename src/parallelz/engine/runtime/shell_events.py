@@ -41,7 +41,11 @@ class TaskEvents:
         self._enable_at(sys.modules["matplotlib.backend_bases"].FigureManagerBase, "__init__")
 
     def _enable_at(self, owner: object, name: str) -> None:
-        """Wrap a method of `owner`, so that a call triggers ``post_execute`` after the task."""
+        """Wrap a method of `owner`, so that a call triggers ``post_execute`` after the task.
+
+        That event displays open figures, but is too slow to follow every task. The wrapped
+        methods, such as the one that creates a figure, show when it is needed.
+        """
         method = getattr(owner, name)
 
         @functools.wraps(method)

@@ -168,6 +168,9 @@ class Child(msgspec.Struct, eq=False):
     def end(self, reason: str, now_s: float, grace_s: float = 0.0) -> None:
         """Send SIGTERM, and SIGKILL after `grace_s`; with 0, send SIGKILL now.
 
+        The supervisor ends an engine this way when the controller orders it, or when the engine
+        is deadlocked or uses too much memory. `reason` later explains the exit to the user.
+
         If this is called again, the first reason and the earliest deadline count.
         """
         self.end_reason = self.end_reason or reason
@@ -231,7 +234,11 @@ class Child(msgspec.Struct, eq=False):
             os.close(file)
 
     def cause(self, code: int) -> str:
-        """Return a text that says why this engine has exited, given its exit code."""
+        """Return a text that says why this engine has exited, given its exit code.
+
+        The supervisor reports it to the controller, so that the user learns why a task has lost
+        its engine.
+        """
         if not self.end_reason:
             return LEAKED if self.started.phase is Phase.LEAKING else cause_of(code)
         if code == -SIGKILL and signal.SIGTERM in self._sent:

@@ -30,6 +30,9 @@ class Pauser:
     def follow(self, engine_pids: Collection[int], now_s: float) -> EnginesPaused | None:
         """Pause the engines if the user's program is stopped, and resume them otherwise.
 
+        Ctrl-Z thus stops a pool's workers together with their program. The terminal cannot stop
+        them, because they are in another session.
+
         Return a message that tells the controller about the pause, or None if none is due.
         """
         if self._program_pid is None or not job_control.is_stopped(self._program_pid):

@@ -84,6 +84,9 @@ def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
 def _row_of(defined: DefinedFunction, loaded: Loaded) -> Loaded:
     """Return the real arguments of a call that only refers to rows of the map's shared data.
 
+    To save pickling, such a call arrives with only the index of its item, or with placeholders
+    for values that many items share.
+
     Return None if the function has no such `Rows`, or if the call has more than positional
     arguments.
     """

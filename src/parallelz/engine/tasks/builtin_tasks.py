@@ -46,6 +46,9 @@ def retain_setups(clients: list[str], pools: list[str]) -> None:
 def name_worker(first_id: int = 0) -> None:
     """Name this process like a worker of `multiprocessing.Pool`, such as "PoolWorker-1".
 
+    Programs that were written for such a pool use the name or number, for example to choose a
+    GPU or a scratch file.
+
     `first_id` is the id of the pool's first engine, which gets the number 1.
     """
     inheriting.name_worker(lenders[0].engine_id - first_id + 1)
@@ -147,6 +150,9 @@ def names(namespace: Namespace) -> list[str]:
 
 def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[str]]:
     """Return the text before the cursor that tab completion replaces, and the candidates.
+
+    The client asks an engine for this when the user presses Tab in code that a magic will run
+    there, because that code uses the engine's variables.
 
     `column` is the position of the cursor in `line`.
     """

@@ -64,7 +64,11 @@ class ChunkCaller:
             self.items = iter(())
 
     def take_earlier_values(self) -> list[object] | None:
-        """Return a chunk's results from before its failed item; None if no item has failed."""
+        """Return a chunk's results from before its failed item; None if no item has failed.
+
+        The report of the failure uses them to tell which item has failed, and can deliver them
+        so that they are not lost.
+        """
         earlier, self._earlier_values = self._earlier_values, None
         return earlier
 
@@ -123,6 +127,9 @@ class ChunkCaller:
 
 def is_unmet(error: BaseException) -> bool:
     """Return whether the task refuses this engine but may run on another.
+
+    If so, the engine reports a refusal instead of a failure, so that the controller can move
+    the task.
 
     An `UnmetDependency` that another task raised, and that reached this one through a client,
     is an ordinary error.

@@ -44,6 +44,9 @@ class Interrupts:
     def request(self, task_id: TaskId, run: int, grace_s: float = 0.0) -> None:
         """Ask to interrupt one attempt at a task, now or when it starts; for any thread.
 
+        This is how running code is stopped without killing its engine, for example when the
+        user cancels a task.
+
         `run` is the number of that attempt. `grace_s` is how long the task has to end.
         """
         self._runner.to_interrupt.put((task_id, run), grace_s)
@@ -136,7 +139,11 @@ class Grace:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the task's SIGTERM handler or its subprocesses may still be saving work."""
+        """Whether the task's SIGTERM handler or its subprocesses may still be saving work.
+
+        While that is so, an engine that has got SIGTERM delays its exit, up to the end of its
+        grace period.
+        """
         if time.monotonic() >= self._end_s:
             return False
         if self._programs is None:

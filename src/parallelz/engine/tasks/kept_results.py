@@ -86,6 +86,8 @@ class KeptResults:
 
         In the returned outcome, small references to the stored file replace the result's
         buffers. Any other result is returned unchanged.
+
+        The data then need not pass through the controller to reach the tasks that use it.
         """
         finished, buffers = outcome
         if finished.status != "ok":
@@ -142,6 +144,9 @@ class KeptResults:
 
     def _unless_vanished(self, task: QueuedTask, failed: TaskFinished) -> TaskFinished:
         """Turn a task's failure into a request to run it again, if an input's file is gone.
+
+        Such a failure is not the task's fault. The controller is told that this host's copy of
+        the input is lost, so that it no longer relies on it.
 
         Return any other failure unchanged.
         """

@@ -151,6 +151,9 @@ class Leak:
     def is_critical(self, size: int, passing_bytes: int) -> bool:
         """Return whether the engine would exceed its limit if it grew twice more as it has.
 
+        If so, the engine may be replaced between two tasks, before the memory limit kills it in
+        the middle of one.
+
         `size` is its size between tasks, and `passing_bytes` is what a task needs on top of
         that while it runs.
         """

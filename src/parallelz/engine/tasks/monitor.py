@@ -214,7 +214,8 @@ class TaskMonitor:
     def adopt(self) -> None:
         """Treat the existing subprocesses and the current directory as the engine's own.
 
-        They then do not count as the work of the running task or the next one.
+        They then do not count as the work of the running task or the next one. For example, a
+        server that an initializer has started survives when a task is cancelled.
         """
         self._began_s, self._earlier_pid = clock(), descendants.latest_pid()
         self.directory = working_directory()
@@ -379,6 +380,9 @@ class TaskMonitor:
 
         A server that an earlier task has started is not among them, and neither are its
         children.
+
+        The monitor measures their memory as part of the task's, and ends them when the task is
+        stopped.
         """
         # A search reads every process of the host. If hundreds of cancelled engines do that at
         # once, they overrun their grace and are killed.

@@ -81,6 +81,9 @@ def native_pools(_module_count: int) -> list[Any]:
 
     The search is slow, so its result is cached. Callers pass ``len(sys.modules)``, so that it
     is repeated after an import.
+
+    The engine resizes these libraries' thread pools through them, for example for a task that
+    has asked for several cores.
     """
     from threadpoolctl import ThreadpoolController
 
@@ -92,6 +95,9 @@ def _resize_numba(count: int) -> None:
     """Make numba's parallel code use `count` threads, through its private names.
 
     Its public function cannot exceed the number of threads that it had at its import.
+
+    This lets a task that has asked for several cores use them, and restores the earlier number
+    afterwards.
     """
     pool: Any = sys.modules[NUMBA_POOL]
     with contextlib.suppress(AttributeError):  # these names are not public

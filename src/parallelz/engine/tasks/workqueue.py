@@ -484,6 +484,9 @@ class WorkQueue:
     ) -> tuple[list[TaskId], list[TaskId]]:
         """Prevent these tasks from starting, even if they have not arrived yet.
 
+        The controller takes tasks back this way, for example to abort them or to move them to
+        another engine.
+
         `runs` has, for each task, the number of the attempt that is revoked.
 
         Returns

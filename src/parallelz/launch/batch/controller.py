@@ -153,7 +153,11 @@ class ControllerInJob(LaunchedController, BatchJobs):
     # -- its end ---------------------------------------------------------------------------
 
     def take(self, job_id: str, job: Job) -> None:
-        """Store the state of the controller's job, and log an error if the job has failed."""
+        """Store the state of the controller's job, and log an error if the job has failed.
+
+        The launcher learns that state by polling the batch system. The error tells the user why
+        a cluster that was working has gone.
+        """
         super().take(job_id, job)
         if self._was_ready and self.has_failed:
             logger.error("%s", self.explain_end())

@@ -149,7 +149,11 @@ class BatchJobs(Launcher):
         raise NotImplementedError
 
     def _private_variables(self) -> dict[str, str]:
-        """Return the environment variables that the jobs need and other users must not see."""
+        """Return the environment variables that the jobs need and other users must not see.
+
+        They reach the jobs by a private route, because some batch systems show a job's
+        submitted variables to all users.
+        """
         raise NotImplementedError
 
     def start(self) -> None:
@@ -181,7 +185,11 @@ class BatchJobs(Launcher):
         self._follow(job_ids)
 
     def check_start(self) -> None:
-        """Check, without submitting a job, that `start` can work; raise ClusterError if not."""
+        """Check, without submitting a job, that `start` can work; raise ClusterError if not.
+
+        A cluster that starts without engines checks this early, because the user may be gone
+        when its first job is submitted.
+        """
         check_variables(self._private_variables())
         scripts = self._scripts()
         self.queue.check_program()
@@ -433,6 +441,9 @@ class BatchJobs(Launcher):
         """Return whether a job should have left a log, so that a missing one is suspicious.
 
         That is so if it has failed by itself, and our own script has told it where to write.
+
+        The error about the job then says that jobs probably cannot write to the log's
+        directory.
         """
         is_ours = isinstance(self.system, BatchSystem) and not getattr(
             self._config, "template", ""
@@ -542,6 +553,9 @@ class JobEngines(EngineSet, BatchJobs):
 
         Such a job leaves a marker file. A pod, or a job on a full disk, cannot do so. Therefore
         `age_s`, the time since the submission, is also compared with the walltime.
+
+        Such a job may need a replacement even if its exit code is 0, which otherwise means that
+        its engines were shut down on purpose.
         """
         directory = self._job_log(list(self._jobs).index(job_id) + 1).with_suffix("")
         with contextlib.suppress(OSError):
@@ -736,6 +750,9 @@ def describe_job_end(job: Job) -> str:
 
 def state_of_jobs(facts: LaunchedFacts) -> str:
     """Return the current state of the jobs of a set, in readable form.
+
+    The command line shows it in a cluster's status, so that the user sees whether the jobs
+    still wait in the queue.
 
     Returns
     -------

@@ -125,7 +125,11 @@ class HTCondor(BatchSystem):
         return {str(facts.cluster_id): _job(facts) for facts in _listed(output)}
 
     def end(self, output: str) -> Job | None:
-        """Parse how a job ended from the output of ``condor_history``; None if unknown."""
+        """Parse how a job ended from the output of ``condor_history``; None if unknown.
+
+        The launcher needs this to learn the exit code of a job that ``condor_q`` no longer
+        lists.
+        """
         for facts in _listed(output):
             if facts.job_status == _REMOVED:  # in the queue it would still be on its way out
                 return Job("ended", facts.remove_reason or "removed", -signal.SIGTERM)
@@ -168,6 +172,9 @@ def _job(facts: _Facts) -> Job:
 
 def _amount(wanted: Mapping[str, str], name: str) -> str:
     """Return the number that a job requests under an attribute such as ``RequestMemory``.
+
+    The explanation of why a job still waits can then show the requested amount in a condition
+    that no machine meets.
 
     `wanted` has the job's attributes. If the value is an expression and not a number, return
     `name` itself.
