@@ -130,7 +130,11 @@ def _wait_for_controller(cluster: Cluster) -> int:
 
 
 def _await_end(launched: Launcher) -> None:
-    """Wait until a controller or a set of engines has ended; Ctrl-C interrupts the wait."""
+    """Wait until a controller or a set of engines has ended; Ctrl-C interrupts the wait.
+
+    This keeps a command in the foreground while the processes that it has started run. It waits
+    in short steps, because Python may notice a signal only after a wait.
+    """
     # Python notices a signal that arrives just before the wait only after it.
     while not launched.wait(SIGNAL_CHECK_PERIOD_S):
         pass

@@ -48,6 +48,9 @@ def output_of(argv: list[str], file: str) -> Iterator[tuple[str, Any]]:
     The items are pairs: ``("out", line)``, ``("err", line)``, and then ``("status", code)``. If
     the command is to write a timeline to `file` on the user's computer, it writes a temporary
     file here, and ``("file", content)`` comes last.
+
+    This is the remote half of ``ipclusterz --host``, with which the user controls a cluster on
+    a login node from a laptop.
     """
     if not file:
         yield from _run_here(argv)

@@ -627,6 +627,9 @@ class Client:
     def drain(self, targets: Targets = "all") -> None:
         """Give engines no new tasks, and end them when they are idle. Do not wait for that.
 
+        Use this instead of `shutdown` to shrink a cluster or free a host without interrupting
+        running tasks.
+
         Balanced tasks that are waiting there move to other engines. Direct tasks are finished
         first.
         """

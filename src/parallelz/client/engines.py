@@ -154,6 +154,9 @@ def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
 def listed(connection: Connection, targets: int | str | Sequence[int] | None) -> list[EngineId]:
     """Return a view's `targets` as a list of engine ids, without checking that they exist.
 
+    This is for uses that must keep working after an engine has left, such as a view's length
+    and its table in a notebook.
+
     None and "all" give the engines that are present now. Explicit ids are returned even if
     those engines have left.
     """
@@ -166,6 +169,9 @@ def check_present(
     connection: Connection, targets: int | str | Sequence[int] | None
 ) -> list[EngineId]:
     """Return the ids of the engines that `targets` names, and check that all are present.
+
+    Callers check this before they submit tasks to particular engines, so that the user learns
+    at once that an engine is gone.
 
     Raises
     ------

@@ -200,6 +200,8 @@ def purge(connection: Connection, jobs: Jobs, targets: Targets) -> None:
 def purge_held(connection: Connection, jobs: Jobs, targets: Targets = None) -> None:
     """Make this client forget the results of finished tasks; the history keeps them.
 
+    Users ask for this to free the memory that old results take in their program.
+
     `jobs` and `targets` select tasks and engines, as in `Client.purge_local_results`.
     """
     _check_purge(jobs, targets)

@@ -119,7 +119,9 @@ def for_pool(connection: Connection, pool: Initializers, function: Function) -> 
 def _own_variables() -> list[tuple[str, dict[str, object]]]:
     """Return a pair of name and globals for the script, named "", and each user's module.
 
-    The caller searches them for variables that refer to an initializer's arguments.
+    The caller searches them for variables that refer to an initializer's arguments. If the
+    initializer changes such an argument on an engine, tasks must see that change in the
+    variable, as in a forked pool.
     """
     own = [name for name in user_modules.current().sources if name in sys.modules]
     return [("", script_globals()), *((name, vars(sys.modules[name])) for name in own)]
@@ -137,6 +139,9 @@ def _is_inherited(connection: Connection, function: object) -> bool:
 
 def _inherited_state(connection: Connection, origin: Origin, otherwise: Digest) -> Digest:
     """Return a digest of the present state of a pool's initializer and its arguments.
+
+    The cache needs the digest for its keys, because an initializer may affect the results of
+    tasks.
 
     `origin` has that function and its call, which forked workers inherited instead of receiving
     a pickle. Return `otherwise`, the digest from when the initializer was added, if the
@@ -293,6 +298,9 @@ def with_initializer(
     """Run an initializer, and return a copy of the view whose tasks alone see its effects.
 
     Also return a function that the caller must call to release the initializer afterwards.
+
+    Executors and the joblib backend need this, because their initializer must not affect other
+    tasks that run on the same engines.
     """
     if initializer is None:
         return view, lambda: None

@@ -54,6 +54,9 @@ def connection_for(address: Address) -> Connection:
 def await_at_end(result: CallResult) -> None:
     """Make the task that runs in this process wait for a call of an actor before it ends.
 
+    This way, a task counts as finished only when its calls are, and an error that it has not
+    read makes it fail instead of getting lost.
+
     `result` is the result of that call. Outside a task, do nothing.
     """
     if is_on_engine() and (task_id := lenders[0].running_id):

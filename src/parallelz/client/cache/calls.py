@@ -522,6 +522,9 @@ class CachedCalls:
 def _merged(first: list[Stored | str], second: list[Stored | str]) -> list[Stored | str]:
     """Merge two cache lookups of the same calls, and prefer a stored result for each call.
 
+    This is needed when a result may be stored under more than one key, such as that of an
+    earlier release, so that it is not computed again.
+
     An entry that is a string means a miss, and says what has changed, if that is known.
     """
     pairs = zip(first, second, strict=True)

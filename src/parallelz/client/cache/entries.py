@@ -94,6 +94,9 @@ class Entries:
     def named_in(self, contexts: Sequence[Context], here: Files) -> Iterator[list[Use]]:
         """Yield, for each context, the files, folders and variables that its strings name.
 
+        The cache treats these as inputs of the call, so that a change to one can make the
+        stored result outdated.
+
         A context holds the strings and paths in a call's arguments, or in the function. For
         example, the argument "data.csv" counts if such a file exists now.
         """
@@ -484,6 +487,9 @@ def _changes(
 def _has_after_move(here: Files, cwd: str, use: Use, state: State) -> bool:
     """Return whether an input, such as a file, still has its recorded `state`.
 
+    The cache decides by this whether a stored result is still valid, or its task must run
+    again.
+
     `cwd` was the working directory at that time. If the project has moved since, a path inside
     it is checked in both places.
     """
@@ -542,6 +548,9 @@ class FormerEntries:
 
     def find(self, key: bytes, context: Context, outputs: Collection[str]) -> Stored | str:
         """Return the result that is stored under `key`, or "" if there is none.
+
+        The cache falls back on this lookup so that results from releases before 0.2.0 need not
+        be computed again.
 
         If the call or its function names a file that is newer than the stored results, return a
         text that says so instead. Files in `outputs`, which tasks write, do not count.

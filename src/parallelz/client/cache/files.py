@@ -45,6 +45,9 @@ class Files:
     def local(cls, cwd: str, memory: Path) -> Files:
         """Return a view of the files of this host, in which relative names start at `cwd`.
 
+        The cache checks the input files of tasks through this view when it need not ask an
+        engine, as when the engines run on this host.
+
         `memory` is a folder that keeps the digests of large files, so that they are not hashed
         again.
         """

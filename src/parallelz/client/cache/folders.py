@@ -118,6 +118,9 @@ class ProgramFolders:
     def _read_marks(self, name: str, *kinds: bytes) -> bool:
         """Return whether a file, as it is now, is marked as a task's output of one of `kinds`.
 
+        Files in the folder of an external program count as its inputs. Without the marks, the
+        tasks' own output would make their cached results outdated.
+
         The file's stamp is tried first, because that needs no hashing. The mark of a very new
         file has no stamp, so the digest is tried next.
         """

@@ -87,6 +87,9 @@ class EngineSurroundings:
     def versions(self) -> Mapping[str, str]:
         """Return the version of each package on the engines, by the package's name.
 
+        The cache needs these for its keys, because a function may give other results with
+        another version of a package that it uses.
+
         If engines disagree, the value is a text such as "1.0 or 2.0". If there are no engines,
         use the versions of those that have left, or else those of this program.
         """

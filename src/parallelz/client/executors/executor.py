@@ -549,6 +549,9 @@ class ViewExecutor(Executor, Generic[V]):
 
         This waits up to `CANCEL_WAIT_S` for the aborts to be confirmed. A future that is still
         unfinished then is marked as running.
+
+        This serves `TaskFuture.cancel` and ``shutdown(cancel_futures=True)``, after which the
+        program expects each future to say whether it was cancelled.
         """
         waiting = [future for future in futures if not future.done()]
         if not waiting or self.connection.is_closed:

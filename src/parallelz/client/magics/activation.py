@@ -78,6 +78,9 @@ def _view_of_first(shell: Shell, clients: Sequence[Any]) -> DirectView:
 
     If there is none, use the first client. The variables matter because an old client may stay
     open for a while after a cell has assigned a new one to its name.
+
+    After ``%load_ext parallelz``, magics such as ``%px`` choose their engines this way at each
+    call, so they keep working when the user replaces the client.
     """
     if not clients:
         from IPython.core.error import UsageError

@@ -82,6 +82,9 @@ def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
     """Return each distinct nonempty text once, with the indices at which it occurs.
 
     For example, ``["a", "b", "a"]`` gives ``[([0, 2], "a"), ([1], "b")]``.
+
+    With this, ``%%px`` shows output that several engines have printed just once, under a
+    heading that names them.
     """
     groups: dict[str, list[int]] = {}
     for number, text in enumerate(texts):

@@ -328,6 +328,9 @@ def _refers_to_names(source: str) -> bool:
     """Return whether the text between two braces is an expression that uses variables.
 
     It is True for ``x + 1``, and False for ``1`` or for ``a, b``, which is a set's content.
+
+    ``%px`` replaces such an expression by its local value. It leaves other braces alone,
+    because they may be a set or a dictionary in the code for the engines.
     """
     try:
         expression = ast.parse(source.strip(), mode="eval").body

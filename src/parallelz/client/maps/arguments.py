@@ -54,6 +54,9 @@ def length_of(sequence: Any) -> int | None:  # noqa: ANN401 - any iterable
 def read_strictly(sequences: Sequence[Iterable[object]]) -> tuple[Iterable[object], ...]:
     """Return sequences that raise ValueError, as `zip` does, if one ends before the others.
 
+    A map with ``strict=True`` needs this for inputs such as generators, whose extra items it
+    would otherwise drop silently.
+
     If all lengths are known in advance, return the sequences unchanged, because `check_lengths`
     compares those.
     """

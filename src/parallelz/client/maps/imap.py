@@ -113,6 +113,10 @@ class Group:
     def value(self, place: int, show: Show) -> ResultValue:
         """Return the value of the finished task at index `place`, or `Failed` if it failed.
 
+        Lazy maps and pools read results through this, so the user sees a task's output when its
+        result is taken. A failure is returned so that the caller can decide whether to raise
+        it.
+
         If the task has printed anything, first call `show` with it.
         """
         if (found := self.sliced.around(place)) is not None:
@@ -124,6 +128,9 @@ class Group:
 
     def items(self, place: int, show: Show) -> list[ResultValue] | Failed:
         """Return a list with a result for each item of the finished task at index `place`.
+
+        Lazy maps and executors yield results item by item, and this lets them treat a task with
+        one item like a chunk of several.
 
         Return `Failed` if the task failed. If it has printed anything, first call `show` with
         it.
@@ -372,6 +379,9 @@ class LazyMapIterator(ResultIterator):
         """Return whether the map has nothing more to deliver, neither a result nor an error.
 
         To find that out, this may read and submit more of the input.
+
+        ``parallelz.imap`` asks this to release its workers before it yields the last result,
+        because a consumer such as ``zip`` may never ask for another.
         """
         self._read_ahead()
         return not (self._items or self._pending) and self._error is None

@@ -141,6 +141,9 @@ def chunk_call(kind: int, columns: tuple[object, ...], return_exceptions: bool) 
 def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
     """Return the sequences with equal lengths: that of the shortest, as in ``zip``.
 
+    A map can then count its items, and cut each input at the same indices to divide them among
+    tasks.
+
     Arrays, ranges and lists keep their types. Other iterables become lists, and an endless one
     is read only up to the shortest length. The items of a data frame or table are its columns,
     as for the built-in `map`.

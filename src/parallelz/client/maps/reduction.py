@@ -133,6 +133,9 @@ def _narrowed(
 
     Return those items, which may be unfinished results. There may be fewer than `count_max`.
     Each task can start as soon as its own inputs exist.
+
+    A ``reduce`` thus combines its partial results in a tree, so that neither the client nor a
+    single task has to receive all of them.
     """
     while len(items) > count_max:
         groups = (items[start : start + size] for start in range(0, len(items), size))
@@ -147,6 +150,9 @@ def _combined(
     reduce_each: Callable[[Runs], list[ResultValue]],
 ) -> list[T]:
     """Reduce groups of adjacent items with `f` on the engines, until only a few are left.
+
+    This spreads most of the work of a ``reduce`` over the engines. The groups are adjacent
+    because `f` must be associative, but need not be commutative.
 
     `reduce_each` gets a list of pairs of `f` and a group, and returns a result for each.
     """

@@ -58,6 +58,9 @@ class Streams:
     def seeded(self, call: Call, index: object) -> Call:
         """Return the call with the seed and the `index` of its random stream appended.
 
+        The engine seeds its random generators from the two, so the call draws the same numbers
+        whichever engine runs it.
+
         For a chunk of a map, `index` has one index for each item.
         """
         kind, args, kwargs = call

@@ -71,6 +71,9 @@ class Presence(NamedTuple):
 def presence_of(change: EngineChange | None, first_task_s: float) -> Presence:
     """Return when an engine joined and left the cluster, as far as the history shows that.
 
+    Reports and the dashboard need this so that an engine does not look idle for the time when
+    it was not in the cluster.
+
     The history keeps only the engine's latest `change`: that it joined, or that it left. In the
     second case, the engine counts as present from `first_task_s`, the start of its first task.
     """

@@ -80,7 +80,11 @@ class RemoteHistory:
 
 
 class RemoteEndedTasks:
-    """Polls the history for the tasks that have ended, and returns each of them only once."""
+    """Polls the history for the tasks that have ended, and returns each of them only once.
+
+    The dashboard extends its view of finished tasks with this when it does not read the history
+    directly from a SQLite file.
+    """
 
     def __init__(
         self, history: RemoteHistory, run: RecordedRun, columns: Sequence[str], count_max: int

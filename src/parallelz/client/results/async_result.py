@@ -769,6 +769,9 @@ class AsyncResult(Future[R]):
     ) -> Callable[[], object]:
         """Call `function` when all tasks have ended; return a function that cancels this.
 
+        Callbacks, futures and ``await`` build on this to learn of the end without blocking a
+        thread.
+
         With `or_at_end`, also call it if the connection ends first.
         """
         pump = self._connection.pump if or_at_end else None
@@ -794,6 +797,8 @@ class AsyncResult(Future[R]):
 
         Cancelling that future does nothing, because it is running from the start. To end the
         tasks, cancel this result.
+
+        Use this for a library that needs a real future, and does not accept an `AsyncResult`.
         """
         future: Future[R] = Future()
         future.set_running_or_notify_cancel()
@@ -1238,6 +1243,8 @@ class AsyncResult(Future[R]):
         """Return a new result for some of the tasks, which waits for them as this one does.
 
         A subclass that must poll the database returns an instance of a class that does so, too.
+        `split` and `join` build their results through this, so that these also work for tasks
+        that are known only from the history.
         """
         return AsyncResult(self._connection, places, self._name, is_single=is_single)
 
@@ -1272,6 +1279,9 @@ class AsyncResult(Future[R]):
 
     def _failed_items(self, number: int) -> range | None:
         """Return the indices of the map's items that failed with the task at index `number`.
+
+        With these indices, the error and the table of failures in a notebook can tell the user
+        which inputs have failed.
 
         Return None if this result is not that of a map.
         """

@@ -45,6 +45,9 @@ class Alarm:
     async def wait_until(self, is_so: Callable[[], bool]) -> None:
         """Wait until `is_so` returns True. It is called after each `ring`.
 
+        A coroutine waits this way for results that arrive in other threads, without blocking
+        its event loop.
+
         Raises
         ------
         ClientClosed, ClusterError

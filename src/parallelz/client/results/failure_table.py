@@ -73,6 +73,9 @@ def numbers_text(numbers: Iterable[range]) -> str:
 def failed_items(answer: Answer | None, first: int, count: int) -> range:
     """Return the indices of the map's items that a failed task's error concerns.
 
+    With these indices, error notes and the table of failures point the user to the inputs that
+    have failed, even if a task ran a whole chunk.
+
     The task had `count` items, starting at index `first`. If its `answer` says which of them
     raised the error, return only that one.
     """

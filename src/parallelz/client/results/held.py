@@ -116,6 +116,10 @@ def is_as_sent(values: dict[int, object] | None, slices: SliceValues | None) -> 
 
     That is so if all are immutable, such as strings and read-only arrays. `values` has the
     results that were unpickled one by one, and `slices` those that were unpickled in bulk.
+
+    If they are unchanged, a task that takes these results as arguments can get the copies on
+    the engines' hosts. Otherwise it must get the program's values, which may have been changed
+    in place.
     """
     if slices is not None and slices.has_loaded:
         return False
@@ -164,6 +168,9 @@ def warn_unless_here(connection: Connection, place: TaskRef) -> None:
 
 def whereabouts(connection: Connection, tasks: Numbered) -> str:
     """Return where results are if they have stayed on other hosts, such as ", 40 MB on n1".
+
+    An `AsyncResult` adds this to its ``repr``, so that the user sees how much data reading it
+    would download.
 
     Return "" if all values are in this process.
     """

@@ -276,6 +276,9 @@ class AsyncMapResult(AsyncResult[list[R]]):
     def _get_once(self, *, has_bar: bool = False) -> ResultValue:
         """Wait for the results and return them; cancel the tasks if the wait is interrupted.
 
+        Blocking maps use this to save memory: the user never gets this object, so it need not
+        keep both the pickles and the values.
+
         The caller must drop this object afterwards, because large pickles are freed once they
         are loaded. `has_bar` shows a progress bar.
         """
@@ -312,6 +315,9 @@ class AsyncMapResult(AsyncResult[list[R]]):
         They include the items of a chunk before the one that raised. Failed, aborted and
         unfinished items are left out. This object then drops its own unpickled values, so that
         they can be freed.
+
+        ``parallelz.map`` keeps these values for the user, so that an error or Ctrl-C does not
+        lose the work that was already done.
         """
         finished: dict[int, object] = {}
         for number, (submission, index) in enumerate(self._places):

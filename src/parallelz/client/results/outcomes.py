@@ -147,6 +147,9 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
     Such an argument is the `AsyncResult` of another task. Return None if there is no such
     failure.
+
+    Reading the task's result then raises that failure, so the user sees the real cause, and not
+    just that a dependency has failed.
     """
     for hold in submission.failed_inputs(index):
         failed = outcome_of(ledger, hold.submission, hold.index or 0)

@@ -174,6 +174,9 @@ class HeadedWriter:
     def changing_lines(self, engines: object, changing: tuple[str, str]) -> list[str]:
         """Return a task's unfinished lines, such as progress bars, each with its heading.
 
+        The callers redraw these lines in place while tasks run, so that the bars of several
+        engines do not overwrite each other.
+
         `changing` has the text for stdout and stderr, and `engines` is the label in the
         heading.
         """

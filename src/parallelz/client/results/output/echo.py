@@ -192,6 +192,9 @@ class OutputEcho:
 def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> None:
     """Print in this program what the finished tasks of these submissions have printed.
 
+    An executor's future calls this when the program waits for it, so that the user sees what
+    the function has printed, as with a local pool.
+
     Repeated or excessive output is left out, with a note. With `has_headings`, headings say
     where the output comes from.
     """

@@ -76,6 +76,9 @@ LiveLines = TerminalLines | NotebookLines
 def shortened(lines: Sequence[str], count_max: int) -> list[str]:
     """Return at most `count_max` lines; if some are cut, the last says "... and N more".
 
+    This keeps the redrawn lines of many tasks, such as their progress bars, from outgrowing the
+    terminal or filling a notebook.
+
     The limit is never above `LINES_MAX`.
     """
     count_max = max(min(count_max, LINES_MAX), 1)
