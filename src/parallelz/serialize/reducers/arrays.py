@@ -72,8 +72,8 @@ def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, 
 
     Pass that for an array that is not inside an object other than a list, tuple or dict.
 
-    This replaces numpy's own pickling, which copies some arrays needlessly, such as those with
-    gaps between their items.
+    This replaces numpy's own pickling, which copies some arrays needlessly, such as large
+    arrays of dates.
     """
     if array.dtype.hasobject or not array.itemsize:
         return array.__reduce_ex__(5)  # type: ignore[no-any-return]
