@@ -73,9 +73,9 @@ def wait_for_changes(
 ) -> None:
     """Wait until a client knows that stopped engines have left, and that `new_id` has joined.
 
-    After engines have been stopped or restarted, the user's next call thus sees the new list of
-    engines, and does not address one that is gone. `new_id` is the id of a new engine, or None
-    if none is expected. Do nothing if the client is None or closed.
+    After engines on this host have been stopped or restarted, the user's next call thus does
+    not address one that is gone. `new_id` is the id of a new engine, or None if none is
+    expected. Do nothing if the client is None or closed.
     """
     if client is not None and not client.connection.is_closed:
         ledger, wait = client.connection.ledger, client.connection.wait

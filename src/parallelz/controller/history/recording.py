@@ -437,8 +437,8 @@ class Recording:
         """Call `act` after all delayed outcomes of tasks have been queued for the history.
 
         An outcome is delayed until its saved map is on the disk, or the recorder has room for
-        it. A query or the record of a lost engine must not overtake these outcomes, or tasks
-        that have ended would seem to be lost.
+        it. The controller's own queries and the record of a lost engine must not overtake these
+        outcomes, or tasks that have ended would seem to be lost.
         """
         self.unsaved.call_after(partial(self._unclaimed.call_when_recorded, act))
 
