@@ -164,8 +164,8 @@ class Slurm(BatchSystem):
     def listed_id(self, job_id: str) -> str:
         """Return a job's id without the name of its cluster: ``77`` for ``77;gpu``.
 
-        Slurm's commands take and print the id in this form, and get the cluster as a separate
-        option.
+        Slurm's commands other than sbatch take and print the id in this form, and get the
+        cluster as a separate option.
         """
         return job_id.partition(";")[0]
 
