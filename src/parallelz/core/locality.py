@@ -200,7 +200,7 @@ class Locality:
         """Return how long the last task in a host's queue is expected to wait for an engine.
 
         `lane` is that queue, and `first` is its first task. An idle engine on another host
-        takes over a task only if fetching the task's data costs no more than this wait.
+        takes over a task only if the extra transfer of data costs no more than this wait.
         """
         engines = lane.takers()
         if not engines:

@@ -101,10 +101,10 @@ def _values_for(
 
 
 class _Draft:
-    """The content of a file for large arguments, while it is being collected.
+    """The content of a file for large arguments or a result, while it is being collected.
 
-    The file lets the tasks of a departed client survive a restart of the controller, because
-    the history does not keep such arguments.
+    The file lets the tasks of a departed client, or a result that a leaving host has handed
+    over, survive a restart of the controller. The history does not keep such data.
     """
 
     def __init__(self, number: int) -> None:
