@@ -53,8 +53,8 @@ class Namespace(_Mapping):  # type: ignore[misc]
     def _settled(self) -> Names:
         """Return the engine's variables, after adding those that C code has stored here.
 
-        This object is only a view of the module's variables. C code such as ``exec`` bypasses
-        its methods, so its assignments would otherwise be missed.
+        This object is only a view of the module's variables. C code such as ``exec`` may bypass
+        its methods, and such assignments would otherwise be missed.
         """
         if Names.__len__(self) > 1:
             for name in [name for name in Names.keys(self) if name != "__builtins__"]:
