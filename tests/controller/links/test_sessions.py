@@ -20,6 +20,13 @@ def hello(link: LinkName, controller_id: str, role: Role = "engine") -> Hello:
     )
 
 
+def test_a_peer_of_the_previous_release_is_refused() -> None:
+    """Release 0.6.0 speaks version 22, and would misread some messages and pickles."""
+    sessions = Sessions(ClusterSecrets("", [], "", {}), "now")
+    old = structs.replace(hello("control", ""), version=22)
+    assert "install the same version" in sessions.refusal_reason(old, line=None)
+
+
 @pytest.mark.parametrize("first", ["bulk", "control"])
 def test_an_engine_is_back_if_either_of_its_links_was_let_in_before(first: LinkName) -> None:
     """Nothing may be placed on it until it has said what it had started."""
