@@ -86,7 +86,10 @@ class MemoryStore(SqliteStore):
         self._evict()
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
-        """Turn journal entries into rows, then evict the oldest tasks beyond the limits."""
+        """Turn journal entries into rows, then evict the oldest tasks beyond the limits.
+
+        Queries see only rows. `records` are the decoded records of the entries in `journaled`.
+        """
         super().fold(journaled, records)
         self._evict()
 
