@@ -61,6 +61,8 @@ class ThreadEngine(threading.Thread):
         self.may_run.set()
         self._table = FunctionTable(self.namespace)
         self._queue: list[tuple[RunTask, Sequence[Buffer]]] = []
+        self._begun: set[tuple[str, int]] = set()  # task and number of the attempt
+        self._dropped: set[tuple[str, int]] = set()
         self._is_over = False
         self.start()
 
@@ -99,21 +101,15 @@ class ThreadEngine(threading.Thread):
             case DefineFunction():
                 self._table.define(message.digest, message.name, message.data, buffers)
             case RunTask():
-                self._queue.append((message, buffers))
+                self._enqueue(message, buffers)
             case RunBatch():
                 items = with_frames(message.items, buffers)
                 for number, item in zip(message.each_number, items, strict=True):
                     data, frames = payload_of(item)
                     task_id = task_id_of(message.session_id, number)
-                    self._queue.append(
-                        (RunTask(task_id, message.run, message.digest, data), frames)
-                    )
+                    self._enqueue(RunTask(task_id, message.run, message.digest, data), frames)
             case DropTasks():
-                waiting = {task.task_id for task, _ in self._queue}
-                dropped = [task_id for task_id in message.task_ids if task_id in waiting]
-                kept = [task_id for task_id in message.task_ids if task_id not in waiting]
-                self._queue = [item for item in self._queue if item[0].task_id not in dropped]
-                self.links[0].put(TasksDropped(dropped, kept))
+                self._drop(message)
             case ClearNamespace():
                 self.namespace.clear()
                 self.links[1].put(NamespaceCleared(message.request_key))
@@ -124,7 +120,28 @@ class ThreadEngine(threading.Thread):
             case _:
                 pass
 
+    def _enqueue(self, task: RunTask, buffers: Sequence[Buffer]) -> None:
+        if (task.task_id, task.run) not in self._dropped:
+            self._queue.append((task, buffers))
+
+    def _drop(self, recall: DropTasks) -> None:
+        """Give back the tasks that have not started, even those that have not arrived yet.
+
+        A recall travels on the other link, and may overtake its tasks.
+        """
+        asked = list(zip(recall.task_ids, recall.runs, strict=True))
+        self._dropped.update(each for each in asked if each not in self._begun)
+        self._queue = [
+            (task, buffers)
+            for task, buffers in self._queue
+            if (task.task_id, task.run) not in self._dropped
+        ]
+        dropped = [task_id for task_id, run in asked if (task_id, run) not in self._begun]
+        kept = [task_id for task_id, run in asked if (task_id, run) in self._begun]
+        self.links[0].put(TasksDropped(dropped, kept))
+
     def _perform(self, task: RunTask, buffers: Sequence[Buffer]) -> None:
+        self._begun.add((task.task_id, task.run))
         started_s = time.time()
         printed = io.StringIO()
         try:
