@@ -130,6 +130,11 @@ def test_imap_refuses_bad_input_at_the_call(monkeypatch):
         parallelz.imap(abs, [1], desc="fits")
 
 
+def test_map_says_how_to_keep_results_without_save_as():
+    with pytest.raises(TypeError, match=r"'save_as'.*pass cache=True"):
+        parallelz.map(abs, [1], save_as="night")
+
+
 @pytest.mark.usefixtures("back_end")
 def test_habits_of_other_libraries(capsys):
     pandas = pytest.importorskip("pandas")

@@ -115,7 +115,7 @@ class WorkerStream:
         """Yield the new output as ``(task, kind, text)``, where `kind` is "stdout" or "stderr".
 
         `running` is the task that the worker runs now. Of its text, only complete lines are
-        yielded, unless `is_last` says that the worker has exited.
+        yielded, unless a line is very long or `is_last` says that the worker has exited.
         """
         text = self._partial_mark
         if self._file.has_news():

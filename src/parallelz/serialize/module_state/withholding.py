@@ -167,7 +167,7 @@ class _Decision:
         return False
 
     def _is_respected(self, change: Change, set_up: FunctionType) -> bool:
-        """Return whether a set-up keeps the program's value, because it only gives a default.
+        """Return whether a set-up seems to give only a default, and so keeps a chosen value.
 
         An example is ``if PATH is None: PATH = "."``. Workers can then run that set-up
         themselves without overwriting the value that the user has chosen.

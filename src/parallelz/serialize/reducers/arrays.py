@@ -1,7 +1,7 @@
-"""Pickles numpy arrays without copying them.
+"""Pickles numpy arrays without needless copies.
 
-numpy itself copies arrays that it cannot export as a buffer: dates, and arrays with gaps
-between their items. Here the bytes of every array are sent as they are.
+numpy itself copies arrays that it cannot export as a buffer, such as those of dates. Here their
+bytes are sent as they are. An array with gaps between its items still needs one copy.
 
 *Bare* arrays are read-only where they arrive, so that all readers can share the same memory. An
 array is bare if it is the value itself, or an item of a list, tuple or dict that is the value.

@@ -116,7 +116,8 @@ class Checkpointer:
     """Moves the write-ahead log into the file, in a thread with connections of its own.
 
     A checkpoint waits for the disk, which may take seconds after a large map. In the recorder's
-    own thread, that would delay all records and queries.
+    own thread, that would delay all records and queries. On a network file system it must run
+    there anyway; see `start`.
 
     Attributes
     ----------

@@ -102,6 +102,7 @@ class OpenDescriptor(NamedTuple):
         """Return whether the file's size or modification time differs from the recorded one.
 
         This shows that some process, such as a worker, has written to the file since then.
+        The answer is False if the descriptor has been closed.
         """
         if not self.is_open():
             return False
