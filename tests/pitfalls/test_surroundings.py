@@ -52,6 +52,11 @@ def test_a_variable_is_reported_without_its_value(call, monkeypatch):
     assert call() == []
 
 
+def test_a_part_of_a_longer_name_does_not_name_a_variable(call, monkeypatch):
+    monkeypatch.setenv("SCENARIO_FILE"[:-1], "dry.toml")
+    assert call(lambda: os.environ.get("SCENARIO_FILE")) == []
+
+
 def test_a_task_that_stores_a_variable_does_not_count_as_setting_it(call, monkeypatch):
     def label(row):
         row["scenario"] = os.environ["SCENARIO"]

@@ -150,10 +150,15 @@ def _named(variables: set[str], function: object, module_count: int) -> list[str
     older = sources.keys() & [*sys.modules][:module_count]
     texts = [*script_texts(), *(sources[name].text or "" for name in older)]
     texts += (k for each in _functions_of(function) for k in facts_of(each.__code__).texts)
-    text = "\n".join(texts)
-    flags = re.NOFLAG if IS_POSIX else re.IGNORECASE
+    if not IS_POSIX:  # Windows ignores the case of names, and Python lists them in capitals
+        texts = [text.upper() for text in texts]
     return sorted(
         name
         for name in variables - _OF_CLIENT
-        if not is_of_engine(name) and re.search(rf"\b{re.escape(name)}\b", text, flags)
+        if not is_of_engine(name) and any(_has_word(text, name) for text in texts)
     )
+
+
+def _has_word(text: str, word: str) -> bool:
+    # A pattern that begins with \b is tried at each character, which is slow in a large project.
+    return word in text and re.search(rf"\b{re.escape(word)}\b", text) is not None

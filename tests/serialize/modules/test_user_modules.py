@@ -10,7 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules import files, user_modules
+from parallelz.serialize.modules.bundles import Source
 from parallelz.serialize.modules.user_modules import is_own
 
 
@@ -47,3 +48,11 @@ def test_parallelz_is_not_own_even_if_a_function_imports_a_part_of_it_late(
     sources = user_modules.current().sources
     assert "imports_late" in sources
     assert not [name for name in sources if name.startswith("parallelz")]
+
+
+def test_a_module_that_many_files_may_import_is_searched_once(monkeypatch):
+    searched = []
+    monkeypatch.setattr(files, "find_module", lambda name, _: searched.append(name))
+    source = Source("step.py", b"", "def f():\n    import optional_solver", is_package=False)
+    files.add_late({f"step_{number}": source for number in range(100)}, [], {})
+    assert searched == ["optional_solver"]

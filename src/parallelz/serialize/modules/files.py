@@ -140,9 +140,11 @@ def add_late(
     for name, source in sources.items():
         if has_late_imports(source.text or ""):
             waiting += _imports_of(name, source)
+    tried = set()  # many files import the same names, and each search asks the file system
     for name in waiting:  # it grows meanwhile
-        if name in sources or name in sys.modules:
+        if name in sources or name in sys.modules or name in tried:
             continue
+        tried.add(name)
         spec = None if name in known else find_module(name, sources)
         if spec is not None and is_own_file(spec.origin) and (found := source_of(spec)):
             known[name] = found
