@@ -270,6 +270,24 @@ def small_heap() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module", autouse=True)
+def no_files_of_other_tests(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Hide the other files of tests and their folders, as if only this file were collected.
+
+    A client takes them for its user's modules. It would inspect hundreds of files, and search a
+    hundred folders for what they import, which takes longer than most tests.
+    """
+    needed = {selection.TESTS, selection.TESTS / "support", request.path.parent}
+    folders = {*map(Path, sys.path)} - needed
+    hidden = {each for each in folders if each.is_relative_to(selection.TESTS)}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "path", [each for each in sys.path if Path(each) not in hidden])
+        for name in [*sys.modules]:
+            if name.startswith("test_") and name != request.module.__name__:
+                patch.delitem(sys.modules, name)
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
 def no_changes_of_other_tests() -> None:
     """Keep maps from shipping, or warning of, what earlier files have changed in helpers."""
     found = snapshots.current()
