@@ -57,6 +57,37 @@ def test_a_part_of_a_longer_name_does_not_name_a_variable(call, monkeypatch):
     assert call(lambda: os.environ.get("SCENARIO_FILE")) == []
 
 
+@pytest.mark.parametrize("is_posix", [True, False])
+def test_the_case_of_a_name_counts_except_on_windows(call, monkeypatch, is_posix):
+    monkeypatch.setattr("parallelz.pitfalls.surroundings.IS_POSIX", is_posix)
+    name = "wet_season"
+    monkeypatch.setenv(name.upper(), "1")
+    assert len(call(lambda: os.environ.get(name))) == (0 if is_posix else 1)
+
+
+def test_the_warning_of_one_variable_does_not_hide_that_of_another(call, monkeypatch):
+    monkeypatch.setenv("RUN_LABEL", "first")
+    assert len(call()) == 1
+    monkeypatch.setenv("RUN_LABEL", "second")
+    monkeypatch.setenv("SCENARIO", "dry")
+    (text,) = call(lambda: os.environ["SCENARIO"])
+    assert "the environment variable SCENARIO, but" in text
+
+
+def test_a_variable_counts_in_a_module_that_only_tasks_import(call, monkeypatch, tmp_path):
+    name = "star_scale".upper()
+    (tmp_path / "scaling.py").write_text(f"import os; SCALE = os.environ['{name}']")
+    (tmp_path / "stages.py").write_text("def scale():\n    import scaling")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        stages = importlib.import_module("stages")
+        monkeypatch.setenv(name, "10")
+        (text,) = call(stages.scale)
+    finally:
+        del sys.modules["stages"]
+    assert f"the environment variable {name}" in text
+
+
 def test_a_task_that_stores_a_variable_does_not_count_as_setting_it(call, monkeypatch):
     def label(row):
         row["scenario"] = os.environ["SCENARIO"]

@@ -90,7 +90,8 @@ class Surroundings:
         self._remember_variables()
         self._module_count = len(sys.modules)
         self._followed: set[str] = set()
-        self._warned: set[str] = set()
+        self._has_warned_of_directory = False
+        self._warned_variables: set[str] = set()
 
     def _remember_variables(self) -> None:
         self._variables, self._raw = dict(os.environ), dict(internals.raw_environment())
@@ -106,17 +107,18 @@ class Surroundings:
         """Yield a warning if the program has changed its working directory or its environment.
 
         `function`, called `name`, is about to be sent. `own_parts` says which of `DIRECTORY`
-        and `VARIABLES` it sets itself, and those get no warning.
+        and `VARIABLES` it sets itself, and those get no warning. The directory and each
+        variable get at most one.
         """
-        quiet = self._followed | own_parts | self._warned
+        quiet = self._followed | own_parts
         self._followed = self._followed | own_parts if own_parts else set()
         if own_parts and type(function) is BuiltinFunctionType:
             return  # such as `os.chdir`, of which the other part is no concern
         module_count, self._module_count = self._module_count, len(sys.modules)
         if (now := _directory()) != self._directory and now:
             before, self._directory = self._directory, now
-            if DIRECTORY not in quiet:
-                self._warned.add(DIRECTORY)
+            if DIRECTORY not in quiet and not self._has_warned_of_directory:
+                self._has_warned_of_directory = True
                 yield (
                     f"your program has changed its working directory from {before} to {now},"
                     f" but the engines keep theirs, so the function {name} may read or"
@@ -128,13 +130,15 @@ class Surroundings:
             earlier = self._variables
             self._remember_variables()
             changed = {key for key, _ in earlier.items() ^ self._variables.items()}
+            changed -= self._warned_variables
             if VARIABLES not in quiet and (named := _named(changed, function, module_count)):
-                self._warned.add(VARIABLES)
+                self._warned_variables.update(named)
                 yield (
                     f"your program has changed the environment variable {' and '.join(named)},"
                     f" but the engines keep theirs, so the function {name} does not see the"
                     " change. Pass the value as an argument, or create the cluster or Pool"
-                    " later. With a Client, you can also set it in rc.add_initializer(f)"
+                    " later. With a Client, you can also pass a function that sets it to"
+                    " rc.add_initializer"
                 )
 
 
@@ -143,12 +147,14 @@ def _named(variables: set[str], function: object, module_count: int) -> list[str
 
     Only these deserve the warning that engines do not see the change, because libraries set
     variables for themselves all the time. The code is the script, `function`, and the user's
-    modules among the first `module_count` of `sys.modules`. A module that was imported later
-    may have set the variable itself.
+    modules, including those that only tasks will import. Modules after the first `module_count`
+    of `sys.modules` do not count, because their import may have set the variable.
     """
+    if not variables:
+        return []
     sources = user_modules.current().sources
-    older = sources.keys() & [*sys.modules][:module_count]
-    texts = [*script_texts(), *(sources[name].text or "" for name in older)]
+    searched = sources.keys() - [*sys.modules][module_count:]
+    texts = [*script_texts(), *(sources[name].text or "" for name in searched)]
     texts += (k for each in _functions_of(function) for k in facts_of(each.__code__).texts)
     if not IS_POSIX:  # Windows ignores the case of names, and Python lists them in capitals
         texts = [text.upper() for text in texts]
@@ -160,5 +166,5 @@ def _named(variables: set[str], function: object, module_count: int) -> list[str
 
 
 def _has_word(text: str, word: str) -> bool:
-    # A pattern that begins with \b is tried at each character, which is slow in a large project.
+    # The pattern alone is slow in a large project, because \b is tried at each character.
     return word in text and re.search(rf"\b{re.escape(word)}\b", text) is not None
