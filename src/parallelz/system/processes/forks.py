@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import gc
 import os
 import re
 import signal
 import socket
 import sys
+import threading
 import traceback
 import warnings
 import weakref
@@ -139,6 +141,19 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_note_files_at_fork)
 
 
+def _renew_locks_of_cached_properties() -> None:
+    """Give each `cached_property` a new lock, in a fork.
+
+    In Python 3.11, such a property has one lock for all objects of its class. If another thread
+    held that lock during the fork, the child would wait for ever at its first use.
+    """
+    locks: dict[int, threading.RLock] = {}
+    functools.cached_property.lock = property(  # type: ignore[attr-defined]
+        lambda cached: locks.setdefault(id(cached), threading.RLock()),
+        lambda cached, lock: vars(cached).update(lock=lock),
+    )
+
+
 def fork() -> int:
     """Fork this process; return the child's pid, and 0 in the child.
 
@@ -149,6 +164,8 @@ def fork() -> int:
     if sys.platform == "win32":
         raise _no_forks()
     pid = os.fork()
+    if not pid and sys.version_info < (3, 12):
+        _renew_locks_of_cached_properties()
     if not pid and _is_debugged():
         debugger_descriptors.update(fd for fd, _ in _open_files() - _files_at_fork)
     return pid

@@ -337,3 +337,31 @@ def test_a_map_that_may_replace_workers_takes_the_cluster_beside_jax(tmp_path):
             print(parent == os.getpid())
     """
     assert run(tmp_path, script, jax="").stdout == "True\nFalse\n"
+
+
+@pytest.mark.usefixtures("back_end")
+def test_workers_do_not_wait_for_a_cached_property_that_a_thread_was_computing(tmp_path):
+    script = """
+        import faulthandler, functools, threading
+        faulthandler.dump_traceback_later(60, exit=True)
+        has_begun, may_end = threading.Event(), threading.Event()
+
+        class Star:
+            def __init__(self, number):
+                self.number = number
+
+            @functools.cached_property
+            def mass(self):
+                if self.number is None:
+                    has_begun.set()
+                    may_end.wait()
+                return self.number
+
+        threading.Thread(target=lambda: Star(None).mass).start()
+        has_begun.wait()
+        try:
+            print(parallelz.map(lambda number: Star(number).mass, [1, 2], n=2, progress=False))
+        finally:
+            may_end.set()
+    """
+    assert run(tmp_path, script).stdout == "[1, 2]\n"
