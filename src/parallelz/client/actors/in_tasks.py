@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-import threading
 from collections import deque
 
 from parallelz.client.actors.calls import Address, CallResult
@@ -13,6 +12,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.errors import ConnectionFileError
 from parallelz.ids import program_of, session_of
 from parallelz.structures.lru import LRU
+from parallelz.system.processes.locks import lock_of_process
 from parallelz.system.python.lending import is_on_engine, lenders
 
 CONNECT_TIMEOUT_S = 60.0  # the controller may be restarting
@@ -20,7 +20,6 @@ PROGRAMS_COUNT_MAX = 4
 
 # By program, because engines keep the globals and initializers of programs apart.
 _connections: LRU[str, Connection] = LRU(PROGRAMS_COUNT_MAX)
-_connecting = threading.Lock()
 _calls: dict[str, deque[CallResult]] = {}  # by task; several, if one has lent its engine
 
 
@@ -39,7 +38,7 @@ def connection_for(address: Address) -> Connection:
             f"this process cannot call the actor {address.name}: a handle works only while the"
             " client that created it is open, in that program and in the tasks of its cluster"
         )
-    with _connecting:
+    with lock_of_process("connecting to actors"):
         connection = _connections.get(program_of(client))
         if connection is None or connection.is_closed:
             try:

@@ -88,6 +88,7 @@ from parallelz.ids import TaskId
 from parallelz.protocol.messages import AbortTasks
 from parallelz.protocol.states import state_of
 from parallelz.serialize.inputs import How
+from parallelz.system.processes.locks import lock_of_process
 
 __tracebackhide__ = is_parallelz_error
 
@@ -120,7 +121,6 @@ _INTERNAL_NAMES = {  # which Tab does not offer
     "set_result",
     "set_running_or_notify_cancel",
 }
-_becoming_future = threading.Lock()
 
 
 class AsyncResult(Future[R]):
@@ -811,7 +811,7 @@ class AsyncResult(Future[R]):
 
         This is put off until it is needed, and further calls do nothing.
         """
-        with _becoming_future:
+        with lock_of_process("becoming a future"):
             if "_condition" in vars(self):
                 return
             super().__init__()

@@ -31,6 +31,7 @@ from parallelz.errors import (
 )
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.output.safe_writes import write_safely
+from parallelz.system.processes.locks import lock_of_process
 from parallelz.system.signals import waits
 
 __tracebackhide__ = is_parallelz_error
@@ -43,8 +44,6 @@ TERMINATED = "the pool was terminated before this result was ready"
 
 AHEAD_PER_ENGINE_MAX = 256  # unfinished tasks of an imap
 AHEAD_S = 0.02  # an imap submits tasks for about this long ahead
-
-_printing = threading.RLock()
 
 
 @cache
@@ -216,7 +215,7 @@ class _Tasks:
         This way, the user sees a worker's stdout and stderr, as with `multiprocessing`, and
         each text only once.
         """
-        with _printing:
+        with lock_of_process("printing for a pool"):
             new = self._reader(index).read()
             for kind, text in zip(KINDS, () if new is None else new.texts, strict=False):
                 if text:

@@ -18,10 +18,9 @@ from parallelz.system.files import open_fd
 from parallelz.system.files.file_locks import is_network_locked
 from parallelz.system.files.mounts import mount_of
 from parallelz.system.files.paths import SQLITE_WITHOUT_LOCKS, file_uri
+from parallelz.system.processes.locks import lock_of_process
 
 BUSY_TIMEOUT_S = 2.0  # how long a call waits for another process that keeps the file locked
-
-_recovering = threading.Lock()
 
 _CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
 
@@ -70,7 +69,7 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
         return _open_protected(real)
     if not mount_of(path).is_network:
         return _connect(path, "mode=rw")  # mode=ro would leave the write-ahead log behind
-    with _recovering:
+    with lock_of_process("recovering a history"):
         if Path(f"{real}-wal").exists() or Path(f"{real}-journal").exists():
             # The recorder was killed. This leaves the file with just its complete transactions.
             with contextlib.closing(open_for_writing(path)) as db:

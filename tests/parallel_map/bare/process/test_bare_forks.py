@@ -365,3 +365,34 @@ def test_workers_do_not_wait_for_a_cached_property_that_a_thread_was_computing(t
             may_end.set()
     """
     assert run(tmp_path, script).stdout == "[1, 2]\n"
+
+
+def test_a_worker_can_use_a_pool_although_a_thread_was_printing_for_another(tmp_path):
+    script = """
+        import faulthandler, sys, threading
+        faulthandler.dump_traceback_later(60, exit=True)
+        is_printing, may_end = threading.Event(), threading.Event()
+
+        class SlowTerminal:
+            def write(self, text):
+                if "first" in text:
+                    is_printing.set()
+                    may_end.wait()
+
+            def flush(self):
+                pass
+
+        def say(text):
+            with parallelz.Pool(1, context="spawn") as pool:
+                pool.apply(print, (text,))
+            return text
+
+        sys.stdout = SlowTerminal()
+        threading.Thread(target=say, args=("first",)).start()
+        is_printing.wait()
+        try:
+            print(parallelz.map(say, ["second"], progress=False), file=sys.__stdout__)
+        finally:
+            may_end.set()
+    """
+    assert run(tmp_path, script).stdout == "['second']\n"
