@@ -17,6 +17,12 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
 from parallelz.client.cache.entries import Entries, FormerEntries
+from parallelz.client.cache.messages import (
+    MissReasons,
+    not_kept_text,
+    program_text,
+    refusal_for,
+)
 from parallelz.client.cache.reading_notice import ReadingNotice
 from parallelz.client.cache.results import (
     CachedMapResult,
@@ -25,7 +31,6 @@ from parallelz.client.cache.results import (
     Key,
     add_hits,
     cache_use_of,
-    not_kept_text,
     submission_of_hits,
 )
 from parallelz.client.cache.surroundings import EngineSurroundings
@@ -58,7 +63,6 @@ from parallelz.serialize.fingerprints.changed_modules import ChangeDigests
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.surplus import (
-    CHANGE_TO,
     INITIALIZER,
     may_be_same,
     surplus_in,
@@ -80,15 +84,7 @@ from parallelz.warning_categories import CorrectnessWarning
 GROUP_MAX = 1024
 """Items that are submitted together. Their results are stored while the next are pickled."""
 
-COMPARED_MAX = 50  # earlier states of a function, of which the most similar explains a miss
 EARLIER_COUNT_MAX = 3  # shelves of 0.6.0 to search; each has its own keys, which take time
-NAMED_MAX = 4  # changes in one message
-
-EARLIER_ITEMS_TEXT = (
-    "up to 0.6.0, the keys of items such as these had the version of parallelz, so any that it"
-    " has stored run once more. Later upgrades will keep them"
-)
-
 
 CacheChoice = bool | str | os.PathLike[str] | Cache
 
@@ -146,7 +142,7 @@ class CachedCalls:
         self._first_change = ""
         self._use = cache_use_of(self._connection)
         self._keeper = Keeper(self._use, self._name, self._write)
-        with _refusal_for(self._name):
+        with refusal_for(self._name):
             _check_options(view._options(), is_bound=kind == BOUND)
 
     def _of_single_call(self) -> MapFunction:
@@ -159,7 +155,7 @@ class CachedCalls:
         Otherwise the engines could get another state than the one that was hashed.
         """
         cache, name = self._cache, self._name
-        with _refusal_for(name):
+        with refusal_for(name):
             around = EngineSurroundings(self._connection, self._targets, cache.digests_folder)
             keys_with = functools.partial(self._keys_with, around, around.versions())
             self._are_versions_assumed = around.are_versions_assumed
@@ -178,7 +174,7 @@ class CachedCalls:
                     if shelf := cache.shelf(name, keys.digest):
                         self._former = FormerEntries(shelf, keys, self._entries)
         is_known = bool(self._shelf or self._earlier or self._former)
-        self._reasons = _MissReasons(cache, name, self._keys, is_known=is_known)
+        self._reasons = MissReasons(cache, name, self._keys, self._shelf, is_known=is_known)
 
     def _keys_with(
         self,
@@ -354,22 +350,8 @@ class CachedCalls:
         )
 
     def _report(self) -> None:
-        """Print how many of a map's results came from the cache, and reset the counts.
-
-        If none did, print the reason if it is known, such as a change to the function's code.
-        """
-        share = f"{self._found_count:,} of {self._count:,}"
-        text = f"Found {share} results of {self._name} in the cache"
-        if self._found_count:
-            write_news(f"{text}\n")
-        elif self._count and (changes := self._reasons.changes or self._first_change):
-            write_news(f"{text}: {changes}\n")
-        elif self._count and self._reasons.is_known:
-            moved = " or at other positions" if self._streams is not None else ""
-            cause = f"the function is unchanged, but all items are new{moved}"
-            if self._keys.versions.has_met_parallelz and self._shelf.is_of_earlier_release:
-                cause = EARLIER_ITEMS_TEXT
-            write_news(f"{text}: {cause}\n")
+        """Print how many of a map's results came from the cache, and reset the counts."""
+        self._reasons.report(self._found_count, self._count, self._first_change)
         self._found_count = self._count = 0
 
     def _place(self, call: Call) -> TaskRef:
@@ -383,7 +365,7 @@ class CachedCalls:
         task. If all results are cached, return just the one submission that holds them.
         """
         hits, missing, are_hits = submission_of_hits(self._name), list[_Miss](), bytearray()
-        with _refusal_for(self._name), collection_paused():
+        with refusal_for(self._name), collection_paused():
             while group := [*itertools.islice(calls, GROUP_MAX)]:
                 (keys, found), _ = pickling(None, self._look_up, group)
                 add_hits(hits, [each for each in found if not isinstance(each, str)])
@@ -419,14 +401,7 @@ class CachedCalls:
         if names is None or topic in self._use.said:
             return
         self._use.said.add(topic)
-        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-        compared = f"only {', '.join(names[:NAMED_MAX])}{more}" if names else "no file"
-        self._use.warn_once(
-            f"a cached result of {self._name} comes from an external program, and the cache"
-            f" cannot see which files that reads. For this result, it has compared {compared}."
-            " If the program reads other files, pass their paths as arguments, too",
-            CorrectnessWarning,
-        )
+        self._use.warn_once(program_text(self._name, names), CorrectnessWarning)
 
     def _look_up(
         self, calls: Sequence[Call]
@@ -555,81 +530,7 @@ class _Miss(NamedTuple):
     change: str  # that has outdated its result; "": it had none
 
 
-class _MissReasons:
-    """Tells the user why the calls of a function had to run in spite of the cache.
-
-    A reason may be a changed file, a change to the function, or new arguments. `Client.why` may
-    ask long after the call, so this object keeps only digests and texts, and none of the user's
-    data alive.
-    """
-
-    def __init__(self, cache: Cache, name: str, keys: CallKeys, *, is_known: bool) -> None:
-        self._cache, self._name, self.is_known = cache, name, is_known
-        self._digest, self._parts = keys.digest, keys.parts
-        self.of_tasks: dict[int, str] = {}  # by the number of a task: a file that has changed
-
-    @functools.cached_property
-    def changes(self) -> str:
-        """A text that says how the function differs from its most similar cached version.
-
-        It is "" if the cache has results for the function as it is now, or no version to
-        compare with.
-        """
-        if self.is_known:
-            return ""
-        now = self._parts
-        earlier = self._cache.other_states(self._name, self._digest)
-        states = [*itertools.islice(earlier, COMPARED_MAX)]
-        if "<lambda>" in self._name:  # all lambdas have this name, so their code must agree
-            code = next((k for k in now if k.startswith("the code of") and "<lambda>" in k), "")
-            states = [each for each in states if each.get(code) == now.get(code)]
-        changes = [_differences(_without_surplus(each, now), now) for each in states]
-        named = min(changes, key=len, default=[])
-        more = f", and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
-        return ", ".join(named[:NAMED_MAX]) + more
-
-    def reason_for(self, number: int) -> str:
-        if number in self.of_tasks:
-            return self.of_tasks[number]
-        if not self.is_known:
-            return self.changes or f"the cache had no results of {self._name}"
-        text = f"{self._name} is unchanged, but had not succeeded with these arguments"
-        return text + (" at this index" if "the seed" in self._parts else "")
-
-
-def _without_surplus(
-    before: Mapping[str, bytes], now: Mapping[str, bytes]
-) -> Mapping[str, bytes]:
-    """Return a function's stored digests without those that only release 0.6.0 included.
-
-    `before` has the stored digests by label, and `now` has the current ones. If the two would
-    then be equal, the digests of changes to modules are kept, because only they can explain the
-    cache miss.
-    """
-    gone = surplus_in(before).keys() - now.keys()
-    rest = {label: digest for label, digest in before.items() if label not in gone}
-    if rest != now:
-        return rest
-    return rest | {label: before[label] for label in gone if label.startswith(CHANGE_TO)}
-
-
-def _differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
-    return [
-        *(f"{k} has changed" for k, digest in now.items() if before.get(k, digest) != digest),
-        *(f"{k} is new" for k in now if k not in before),
-        *(f"{k} is no longer used" for k in before if k not in now),
-    ]
-
-
 # -- what cannot be cached ----------------------------------------------------------------
-
-
-@contextlib.contextmanager
-def _refusal_for(name: str) -> Iterator[None]:
-    try:
-        yield
-    except CannotCache as error:
-        raise CannotCache(f"cannot cache {name}: {error}") from None
 
 
 def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:

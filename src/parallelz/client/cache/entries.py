@@ -15,9 +15,8 @@ import marshal
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-from parallelz.client.cache.files import Files
+from parallelz.client.cache.files import Files, FileSource
 from parallelz.client.cache.folders import BY_FILE, IN_DOUBT, ProgramFolders
-from parallelz.client.cache.surroundings import EngineSurroundings
 from parallelz.errors import CannotCache
 from parallelz.serialize.fingerprints.agreement import Report
 from parallelz.serialize.fingerprints.calls import NO_CONTEXT, CallKeys, Context
@@ -70,7 +69,7 @@ class Entries:
         name: str,
         keys: CallKeys,
         warn: Callable[[str], object],
-        surroundings: EngineSurroundings,
+        surroundings: FileSource,
     ) -> None:
         self.shelf = cache.shelf(name, keys.digest)
         self.cwd, self._surroundings = surroundings.cwd, surroundings

@@ -6,7 +6,7 @@ import ntpath
 import posixpath
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from parallelz.serialize.fingerprints.questions import Answers, Directories, Question
 from parallelz.serialize.fingerprints.uses import CODE, MISSING, State, Use, normal
@@ -135,3 +135,22 @@ class Files:
         while (parent := self.paths.dirname(found[-1])) != found[-1]:
             found.append(parent)
         return found
+
+
+class FileSource(Protocol):
+    """Where tasks run. `cwd` is the directory in which their relative file names start."""
+
+    @property
+    def cwd(self) -> str: ...
+
+    def files(self, *, waits_for_engine: bool = True) -> Files: ...
+
+
+class ThisHost(NamedTuple):
+    """The `FileSource` of tasks that see this program's files; see `Files.local`."""
+
+    cwd: str
+    memory: Path
+
+    def files(self, *, waits_for_engine: bool = True) -> Files:
+        return Files.local(self.cwd, self.memory)
