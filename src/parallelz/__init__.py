@@ -1,4 +1,4 @@
-"""Interactive parallel and distributed computing for Python.
+"""Run a Python loop on all your cores, or on a cluster, by changing one line.
 
 ::
 
@@ -22,8 +22,8 @@ from parallelz.compat import moved_modules
 from parallelz.system.imports import hook as _import_hook
 from parallelz.system.python.joblib_hook import register_with_joblib
 
-__version__ = "0.8.0"
-version_info = (0, 8, 0)
+__version__ = "0.9.0"
+version_info = (0, 9, 0)
 
 
 _HOMES = {
