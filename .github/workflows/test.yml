@@ -26,6 +26,7 @@ jobs:
       - run: pip install -e ".[dev]"
       - run: make check
 
+  # Each section of `.ci/run --all` becomes a job.
   list:
     name: list the sections
     runs-on: ubuntu-latest
