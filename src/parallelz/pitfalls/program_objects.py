@@ -14,7 +14,7 @@ from parallelz.pitfalls.failsafe import findings_of
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.contents import CODE, Contents
 from parallelz.serialize.by_value.pickler import PickledFunction
-from parallelz.serialize.by_value.walk import functions_in, used_by, variables_of
+from parallelz.serialize.by_value.walk import functions_in, helpers_of, used_by, variables_of
 from parallelz.serialize.bytecode import Facts, facts_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.python.named_classes import imported, instances
@@ -32,6 +32,14 @@ _TABLES = ("pandas.DataFrame", "pandas.Series", "xarray.DataArray", "xarray.Data
 _READING_ON = frozenset(["next", "read", "readline", "readinto", "load", "fromfile"])
 _WRITING = frozenset(["write", "writelines", "writer", "print", "dump", "savetxt", "to_csv"])
 _LOCKS = ("_thread.LockType", "_thread.RLock", "threading.Semaphore")
+_TALLIES = (
+    "builtins.set",
+    "collections.Counter",
+    "collections.defaultdict",
+    "collections.deque",
+    "numpy.ndarray",
+)
+_CLOCKS = frozenset(["time", "monotonic", "perf_counter", "now"])
 _READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile")
 
 
@@ -174,6 +182,7 @@ def check_locks(function: object) -> Iterator[str]:
 
     The sign is a lock of `threading` in one of its variables, or in an object of the user's own
     class there, such as a rate limiter. A library's lock, such as a logger's, does not count.
+    Nor does one that only makes code safe for threads, as around `print` or a lazy table.
     """
     kinds = imported(*_LOCKS)
     variables = [("self", getattr(function, "__self__", function))]
@@ -187,8 +196,8 @@ def check_locks(function: object) -> Iterator[str]:
         parts = {name.rpartition(".")[2]: value}
         if is_own(type(value).__module__):
             parts = getattr(value, "__dict__", {})
-        locks = {key for key, part in parts.items() if issubclass(type(part), kinds)}
-        if locks and locks & (_taken_by(function) | _taken_by(type(value))):
+        locks = {key: part for key, part in parts.items() if issubclass(type(part), kinds)}
+        if locks and _guards_shared_state(locks, value, function):
             yield (
                 f"the workers are processes, and do not share the lock in {name!r}. So a"
                 " limit or a count that it guards holds for one worker only. To share it, pass"
@@ -197,14 +206,59 @@ def check_locks(function: object) -> Iterator[str]:
             return
 
 
-def _taken_by(root: object) -> set[str]:
-    """Return the names that a function or class uses in code that may take a lock."""
-    return {
-        name
-        for code in (each.__code__ for each in functions_in(root, used_by))
-        if code.co_exceptiontable or "acquire" in code.co_names
-        for name in (*code.co_names, *code.co_varnames, *code.co_freevars)
-    }
+def _guards_shared_state(locks: dict[str, object], owner: object, root: object) -> bool:
+    """Return whether the function `root` may take one of `locks` for a limit or a count.
+
+    `locks` are attributes of `owner`, by name, or `owner` is the only lock.
+    """
+    methods = functions_in(type(owner), used_by)
+    functions = {*methods, *functions_in(root, used_by)}
+    called = {getattr(root, "__name__", ""), "__call__", "__enter__", "__getitem__"}
+    called.update(*(facts_of(each.__code__).words for each in functions))
+    unused = {name for name in dir(type(owner)) if name not in called}
+    for each in functions - {each for each in methods if each.__name__ in unused}:
+        code = each.__code__
+        names = locks.keys() & {*code.co_names, *code.co_varnames, *code.co_freevars}
+        if names and (code.co_exceptiontable or "acquire" in code.co_names):
+            helpers = (method for method in methods if method.__name__ in code.co_names)
+            uses = [*_uses_with(owner, [each, *helpers, *helpers_of(each)])]
+            is_limit = instances(map(locks.get, names), "threading.Semaphore")
+            if is_limit or any(map(_is_count, uses)) or _is_throttle(uses):
+                return True
+    return False
+
+
+def _uses_with(owner: object, functions: list[Any]) -> Iterator[_Use]:
+    """Yield the variables of functions, for which ``self`` is `owner`."""
+    attributes = getattr(owner, "__dict__", {}).items()
+    own = {"self": owner} | {f"self.{name}": value for name, value in attributes}
+    for each in functions:
+        for name, value in (variables_of(each) | own).items():
+            yield _Use(name, value, facts_of(each.__code__))
+
+
+def _is_count(use: _Use) -> bool:
+    """Return whether code changes a number or a collection that is no lazy table."""
+    value, facts = use.value, use.facts
+    if not (use.is_change or use.name == "self"):
+        return use.is_sum  # done += 1
+    entries = value if type(value) is dict else getattr(value, "__dict__", {})
+    named = facts.texts if type(value) is dict else facts.bound_attributes
+    if any(type(entries.get(name)) in (int, float) for name in named):
+        return True  # stats["done"] += 1, or self.tokens -= 1
+    if type(value) is dict:
+        return not use.may_read  # hits[key] += 1; a table is also read
+    if type(value) is list:
+        return "extend" not in facts.words  # rows.append(row), but not table.extend(load())
+    return bool(instances([value], *_TALLIES))
+
+
+def _is_throttle(uses: list[_Use]) -> bool:
+    """Return whether code sleeps by a clock, or sleeps and has no other use for a lock."""
+    called = {use.name for use in uses if callable(use.value)}
+    called.update(*(use.facts.read_attributes for use in uses))
+    has_other_use = any(use.facts.assignments or use.facts.words & _WRITING for use in uses)
+    return "sleep" in called and bool(called & _CLOCKS or not has_other_use)
 
 
 def check_unpicklable(functions: list[PickledFunction]) -> Iterator[str]:

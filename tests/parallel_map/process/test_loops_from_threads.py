@@ -27,10 +27,10 @@ API = """
 import logging, threading
 class Limiter:
     def __init__(self):
-        self.lock = threading.RLock()
+        self.lock, self.calls = threading.RLock(), 0
     def wait(self):
         with self.lock:
-            pass
+            self.calls += 1
     def ask(self, question):
         return self.wait() or question
 class Speller:
