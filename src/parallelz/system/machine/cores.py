@@ -6,7 +6,7 @@ import math
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from parallelz.system.machine.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
@@ -152,6 +152,12 @@ def job_wide_threads(environ: Mapping[str, str]) -> set[str]:
     if (per_task := environ.get("SLURM_CPUS_PER_TASK", "1")) != "1":
         texts.add(per_task)
     return {name for name in THREAD_VARIABLES if environ.get(name) in texts}
+
+
+def chosen_thread_count(names: Iterable[str], environ: Mapping[str, str]) -> int:
+    """Return the most threads that the user allows with one of these variables, or 0."""
+    chosen = set(names) - job_wide_threads(environ)
+    return max((_number(environ.get(name, "")) for name in chosen), default=0)
 
 
 def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from parallelz.system.machine.cores import THREAD_VARIABLES, job_wide_threads
+from parallelz.system.machine.cores import THREAD_VARIABLES, chosen_thread_count
 
 if TYPE_CHECKING:
     import ctypes
@@ -125,17 +125,16 @@ def limit_loaded_libraries(wanted_count: int, share_count: int) -> None:
     """Limit the threads of numerical libraries, such as OpenBLAS, that are loaded already.
 
     Environment variables no longer reach these. They get `wanted_count` threads. If that is 0,
-    they get at most `share_count`, the worker's share of the cores, unless the user has set a
-    variable such as OMP_NUM_THREADS.
+    they get at most `share_count`, the worker's share of the cores. A variable such as
+    OMP_NUM_THREADS can raise that limit. It does not lift it, because it may have been set too
+    late for the library.
     """
     if sys.platform != "linux":  # only forks need this
         return
-    given = filter(os.environ.get, () if wanted_count else THREAD_VARIABLES[:3])
-    chosen = set(given) - job_wide_threads(os.environ)
-    if THREAD_VARIABLES[0] in chosen:  # which all of them obey
-        return
-    for each in thread_controls():
-        if chosen.isdisjoint(each.variables):
-            each.set_count(wanted_count or min(share_count, each.get_count()))
-    if not chosen and (torch := sys.modules.get("torch")) is not None:
-        torch.set_num_threads(wanted_count or min(share_count, torch.get_num_threads()))
+    controls = [*thread_controls()]
+    if (torch := sys.modules.get("torch")) is not None:
+        variables = THREAD_VARIABLES[:3]
+        controls.append(ThreadControl(torch.get_num_threads, torch.set_num_threads, variables))
+    for each in controls:
+        limit = max(share_count, chosen_thread_count(each.variables, os.environ))
+        each.set_count(wanted_count or min(limit, each.get_count()))

@@ -14,10 +14,13 @@ _free = ctypes.PYFUNCTYPE(None, ctypes.c_void_p)(("PyMem_RawFree", ctypes.python
 
 
 def keep_freed_blocks() -> None:
-    """Make glibc keep up to 32 MB of freed memory for reuse, in this process.
+    """Make glibc keep freed blocks of up to 16 MB for reuse, in this process.
 
     Otherwise each task may return its temporary arrays to the system, and the next one pays a
     page fault for every 4 kB of them. glibc raises its thresholds when it frees a large block,
     unless the user has set them (mallopt(3)). The block is not touched, so it costs no memory.
+
+    glibc returns only the top of its heap, once 32 MB are free there. So a block that is still
+    in use can keep much more than that from the system.
     """
     _free(_allocate(_REUSED_BYTES_MAX))

@@ -50,6 +50,38 @@ def test_workers_start_only_their_share_of_a_large_pool(tmp_path, variables):
     assert done.stdout == "[(1, [3], 200.0)] [16]\n"
 
 
+@pytest.mark.usefixtures("back_end")
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_variable_that_is_set_after_the_import_limits_the_threads(tmp_path, count):
+    script = f"""
+        import numpy, threadpoolctl
+
+        threadpoolctl.threadpool_limits(16)  # as on a large host
+        os.environ["OMP_NUM_THREADS"] = "{count}"
+        print(parallelz.map(lambda _: threadpoolctl.threadpool_info()[0]["num_threads"], [0]))
+    """
+    assert run(tmp_path, script, SLURM_CPUS_ON_NODE="1").stdout == f"[{count}]\n"
+
+
+@pytest.mark.usefixtures("back_end")
+def test_numba_gets_its_share_if_only_tasks_run_it(tmp_path):
+    pytest.importorskip("numba")
+    script = """
+        os.environ["NUMBA_NUM_THREADS"] = "4"  # as on a large host
+        import numba
+        del os.environ["NUMBA_NUM_THREADS"]
+
+        def task(_):
+            share = numba.get_num_threads()
+            compiled = numba.njit(lambda: 7)()
+            numba.set_num_threads(3)
+            return share, compiled, numba.get_num_threads()
+
+        print(parallelz.map(task, [0]))
+    """
+    assert run(tmp_path, script, SLURM_CPUS_ON_NODE="1").stdout == "[(1, 7, 3)]\n"
+
+
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators differ")
 def test_tasks_reuse_the_memory_of_temporary_arrays(tmp_path):
     script = """
