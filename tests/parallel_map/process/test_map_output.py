@@ -384,3 +384,94 @@ def test_a_map_says_what_it_waits_for_after_its_last_item(run, work, awaited):
     assert warning.startswith("ClusterWarning a worker has finished its items")
     assert awaited in warning
     assert results == "[7]"
+
+
+@on_forks
+def test_the_streams_of_the_program_keep_their_names(run):
+    script = """
+        sys.stderr = open(2, "w", closefd=False)
+        streams = [sys.stdout, sys.stdout.buffer, sys.__stderr__, sys.stderr]
+        print(*run(lambda k: streams[k].name, range(4)))
+    """
+    assert run(script)[0] == "<stdout> <stdout> <stderr> 2\n"
+
+
+@on_forks
+def test_a_handler_can_log_to_a_codec_around_the_detached_stream(run):
+    script = """
+        import codecs, logging
+        sys.stderr = codecs.getwriter("utf-8")(sys.stderr.detach())
+        logging.basicConfig(format="%(message)s")
+        run(logging.error, ["cold", "warm"])
+    """
+    assert sorted(run(script)[1].splitlines()) == ["cold", "warm"]
+
+
+@everywhere
+def test_a_replaced_stream_gets_each_line_in_a_call_of_its_own(run):
+    script = """
+        class Stamped:
+            def write(self, text):
+                os.write(1, f"noon: {text}".encode())
+            def flush(self):
+                pass
+        sys.stdout = Stamped()
+        run(lambda _: print("one\\ntwo"), [0])
+    """
+    assert run(script)[0] == "noon: one\nnoon: two\n"
+
+
+def test_long_lines_of_threads_stay_whole(run):
+    script = """
+        def write(letter):
+            for _ in range(10):
+                sys.stdout.write(letter * 100_000 + "\\n")
+        def task(letters):
+            threads = [threading.Thread(target=write, args=[each]) for each in letters]
+            for step in (threading.Thread.start, threading.Thread.join):
+                for thread in threads:
+                    step(thread)
+        run(task, ["abc"])
+    """
+    lines = run(script)[0].splitlines()
+    assert Counter((*set(line), len(line)) for line in lines) == {
+        (letter, 100_000): 10 for letter in "abc"
+    }
+
+
+def test_a_task_can_fork_while_its_thread_prints(run):
+    script = """
+        def task(_):
+            done = threading.Event()
+            def chatter():
+                while not done.is_set():
+                    sys.stderr.write("." * 70_000 + "\\n")
+            threading.Thread(target=chatter).start()
+            for _ in range(5):
+                if not (pid := os.fork()):
+                    print("child")
+                    os._exit(0)
+                os.waitpid(pid, 0)
+            done.set()
+        run(task, [0])
+    """
+    assert run(script)[0] == "child\n" * 5
+
+
+@pytest.mark.parametrize("command", ["true", "sleep 1 &"])
+def test_an_idle_worker_ends_with_its_last_program(run, command):
+    script = f"""
+        import atexit
+        def task(is_long):
+            if not is_long:
+                while not os.path.exists("begun"):
+                    time.sleep(0.02)
+                atexit.register(Path("ended").touch)
+                return os.system({command!r})
+            Path("begun").touch()
+            while not os.path.exists("ended"):
+                time.sleep(0.02)
+            return 1
+        print(run(task, [True, False]))
+    """
+    assert run(script)[0] == "[1, 0]\n"

@@ -9,7 +9,6 @@ their items.
 from __future__ import annotations
 
 import codecs
-import io
 import os
 import re
 import sys
@@ -21,7 +20,7 @@ from typing import TYPE_CHECKING
 from parallelz.client.results.output.live_lines import live_lines
 from parallelz.ids import TaskId
 from parallelz.system.output.last_words import plain, quote
-from parallelz.system.output.pipes import OutputPipe, PipeWriter, allow_fsync
+from parallelz.system.output.pipes import OutputPipe, allow_fsync, unbuffered
 from parallelz.system.output.terminal_lines import LENGTH_MAX, ChangingLines
 from parallelz.system.processes.forks import flush_streams
 from parallelz.system.unsharing import standard_streams
@@ -46,7 +45,7 @@ class TaskMarks:
         allow_fsync()
         standard_streams.renew()
         # A stream that a task drops would close the buffer that the task has wrapped again.
-        self._streams = sys.stdout, sys.stderr = _unbuffered(1), _unbuffered(2)
+        self._streams = sys.stdout, sys.stderr = unbuffered(1), unbuffered(2)
 
     def end_task(self, task: int) -> None:
         """Write a mark to each pipe that has got text since its last one."""
@@ -62,10 +61,6 @@ class TaskMarks:
         """Flush stdout and stderr, and the streams of the program that lead to them."""
         flush_streams()
         standard_streams.flush()
-
-
-def _unbuffered(fd: int) -> io.TextIOWrapper:
-    return io.TextIOWrapper(PipeWriter(fd), "utf-8", "backslashreplace", write_through=True)
 
 
 class WorkerStream:

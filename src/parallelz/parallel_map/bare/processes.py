@@ -58,6 +58,12 @@ class Child:
         self.streams: list[WorkerStream] = []
         self._files: list[PrivateFile | OutputPipe] = []
 
+    def open_streams(self) -> None:
+        """Create the pipes for the worker's output; call this before `start`."""
+        for kind in ("stdout", "stderr"):
+            self.streams.append(WorkerStream(kind))
+            self._files.append(self.streams[-1].pipe)
+
     def start(self, tasks: Sequence[int], kept: Collection[int], owner: str) -> None:
         """Fork the worker, which then takes its share of `tasks` from the dealer.
 
@@ -68,9 +74,6 @@ class Child:
         self._files.append(records)
         staging = Staging()
         self.reader = RecordReader(records.fd, staging)
-        for kind in ("stdout", "stderr"):
-            self.streams.append(WorkerStream(kind))
-            self._files.append(self.streams[-1].pipe)
         stdout, stderr = (each.pipe for each in self.streams)
         self.bell, its_bell = new_pipe()
         self._files += (self.bell, its_bell)

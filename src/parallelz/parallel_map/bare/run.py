@@ -10,7 +10,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack
 
 from parallelz.client.maps.seeds import streams_of
@@ -41,6 +41,7 @@ from parallelz.system.machine.libraries import thread_controls
 from parallelz.system.memory.heap import tracked_objects
 from parallelz.system.memory.limits import OomCounter
 from parallelz.system.memory.memory_files import new_memory_file
+from parallelz.system.output.drain import Drain
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.processes import descendants
 from parallelz.system.processes.fork_links import PrivateFile, readable_among
@@ -213,6 +214,7 @@ class _Run:
         self._since_s = descendants.clock() - descendants.tick_s()
         self._owner = os.urandom(8).hex()
         self._guard = Guard(job, self._owner, self._since_s)
+        self._drain = ExitStack()
         self._kills: tuple[OomCounter, int] | None = None  # for lack of memory, so far
         self._update_s = time.monotonic() + PERIOD_S
         self._idle_death: Exception | None = None  # of the last worker that died in no task
@@ -238,31 +240,43 @@ class _Run:
 
     def close(self) -> None:
         with ExitStack() as stack:
+            stack.callback(self._drain.close)
             stack.callback(self._guard.stop)
             for child in self._children:
                 stack.callback(child.close)
 
     def _fork_workers(self) -> None:
-        for number in range(self._job.worker_count):
-            if self._job.board.is_stopped[0] or not self._job.dealer.has_tasks():
-                break
-            self._fork(number)
+        self._fork(range(self._job.worker_count))
 
-    def _fork(self, number: int) -> None:
-        child = Child(self._job, number)
+    def _fork(self, numbers: Iterable[int]) -> None:
+        """Fork the workers with these numbers, as long as tasks are left for them."""
+        new = [Child(self._job, number) for number in numbers]
         try:
             with _setting_up:
-                self._children.append(child)
-                child.start(self._tasks, self._kept, self._owner)
-        except BaseException as error:
-            if not child.pid:
-                self._children.remove(child)
-                child.close()
-            if isinstance(error, OSError):
-                raise ClusterError(
-                    f"a worker cannot be forked: {error}. Pass a smaller n"
-                ) from error
-            raise
+                for child in new:
+                    child.open_streams()
+                self._renew_drain([*self._children, *new])
+            for child in new:
+                if self._job.board.is_stopped[0] or not self._job.dealer.has_tasks():
+                    break
+                with _setting_up:
+                    self._children.append(child)
+                    child.start(self._tasks, self._kept, self._owner)
+        except OSError as error:
+            raise ClusterError(
+                f"a worker cannot be forked: {error}. Pass a smaller n"
+            ) from error
+        finally:
+            self._children[:] = [child for child in self._children if child.pid]
+            for child in new:
+                if not child.pid:
+                    child.close()
+
+    def _renew_drain(self, children: Iterable[Child]) -> None:
+        """Let these workers and their programs print even after the program has been killed."""
+        readers = (stream.pipe.reader for child in children for stream in child.streams)
+        with self._drain.pop_all():  # the old one goes last, so that there is no gap
+            self._drain.callback(Drain([each.fd for each in readers if not each.closed]).close)
 
     def _wait_for_all(self) -> None:
         while True:
@@ -351,7 +365,7 @@ class _Run:
         self._children.remove(child)
         child.close()
         if needs_successor and not library_with_threads():
-            self._fork(child.number)
+            self._fork([child.number])
 
     def _take_crash(self, child: Child) -> bool:
         """Fail the task in which the worker `child` died; return whether to fork another.

@@ -172,6 +172,7 @@ class Worker:
         self._after_task: list[Callable[[], object]] = []
         self._at_end = contextlib.ExitStack()
         self._is_forked = False
+        self._born_s = descendants.clock() - descendants.tick_s()
 
     def run(self, tasks: Sequence[int], variables: dict[str, str], program_pid: int) -> int:
         """Run tasks in this forked worker until none is left, and return its exit status.
@@ -183,6 +184,7 @@ class Worker:
         terminate_group_at_eof(self._own.lifeline)
         if is_orphan(program_pid):
             return 1
+        self._program_pid, self._owner = program_pid, variables[descendants.OWNER_VARIABLE]
         self._row[PID] = os.getpid()  # the program may be slower to note it
         self._begin(variables)
         try:
@@ -206,16 +208,29 @@ class Worker:
         return 0
 
     def _wait_for_others(self) -> None:
-        """Stay while other workers run tasks, if this one has ever started a program.
+        """Stay while other workers run tasks, as long as a program of this one runs.
 
         Such programs end with their worker, but other tasks may need them, as with a server.
         """
+        if not (descendants.may_have_child() or descendants.may_have_had_child()):
+            return
         board, pause_s = self._job.board, IDLE_POLL_MIN_S
-        if descendants.may_have_child() or descendants.may_have_had_child():
-            for row in map(board.row_of, range(self._job.worker_count)):
-                while row[PID] and not row[BUSY_S] and not board.is_stopped[0]:
-                    time.sleep(pause_s)
-                    pause_s = min(1.2 * pause_s, IDLE_POLL_MAX_S)
+        programs: list[descendants.Process] = []
+        for row in map(board.row_of, range(self._job.worker_count)):
+            while row[PID] and not row[BUSY_S] and not board.is_stopped[0]:
+                if pause_s == IDLE_POLL_MAX_S:  # a shorter wait is not worth a search
+                    programs = descendants.send(programs, 0) or self._programs_since(
+                        self._born_s
+                    )
+                    if not programs or is_orphan(self._program_pid):
+                        return
+                time.sleep(pause_s)
+                pause_s = min(1.2 * pause_s, IDLE_POLL_MAX_S)
+
+    def _programs_since(self, since_s: float) -> list[descendants.Process]:
+        """Return the subprocesses that have started since a time by `descendants.clock`."""
+        family = descendants.ProcessTree().family(os.getpid(), self._owner, since_s)
+        return [each for each in family if each.started_s >= since_s]
 
     def _begin(self, variables: dict[str, str]) -> None:
         job, own = self._job, self._own
@@ -306,10 +321,11 @@ class Worker:
                 self._marks.end_task(task)
                 started_s = clock()
             if started_s > look_s:
+                if is_orphan(self._program_pid):  # the task has handled SIGTERM, and returned
+                    break
                 self._look(started_s)
                 look_s = started_s + LOOK_PERIOD_S
-                if self._job.call.chunksize is None:
-                    call = short.next_call(started_s, count)
+                call = call if self._job.call.chunksize else short.next_call(started_s, count)
         self._look(clock())
 
     def _record(self, task: int, value: object) -> None:
@@ -371,9 +387,7 @@ class Worker:
     def _end_programs(self) -> None:
         """Terminate the subprocesses that the running task has started."""
         age_s = time.monotonic() - self._row[STARTED_S] + descendants.tick_s()
-        since_s, owner = descendants.clock() - age_s, os.environ[descendants.OWNER_VARIABLE]
-        family = descendants.ProcessTree().family(os.getpid(), owner, since_s)
-        own = (each for each in family if each.started_s >= since_s)
+        own = self._programs_since(descendants.clock() - age_s)
         descendants.end(each for each in own if not descendants.is_resource_tracker(each))
 
     def _look(self, now_s: float) -> None:

@@ -12,14 +12,16 @@ import io
 import mmap
 import os
 import select
-import subprocess
 import sys
+import threading
 import time
 from array import array
 from typing import Any
 
+from parallelz.system.output.drain import Drain
 from parallelz.system.output.last_words import plain
 from parallelz.system.processes.fork_links import PrivateFile
+from parallelz.system.processes.own_signals import call_in_children
 
 if sys.platform == "linux":
     from fcntl import ioctl
@@ -76,17 +78,9 @@ class OutputPipe:
     def close(self) -> None:
         """Close both ends. What remaining writers print from now on is dropped."""
         self.writer.close()
-        if self.has_writers():
-            # A daemon, or a program that is cleaning up, would die of SIGPIPE if it printed.
-            with contextlib.suppress(OSError):
-                subprocess.call(
-                    ["/bin/sh", "-c", "exec 3<&0; cat <&3 &"],
-                    stdin=self.reader.fd,
-                    stdout=subprocess.DEVNULL,
-                    stderr=subprocess.DEVNULL,
-                    cwd="/",
-                    start_new_session=True,
-                )
+        if self.has_writers():  # a daemon, or a program that is cleaning up
+            with contextlib.suppress(OSError):  # too many open files
+                Drain([self.reader.fd]).close(reads=True)
         self.reader.close()
 
     # -- in the fork -----------------------------------------------------------------------
@@ -140,6 +134,7 @@ class PipeWriter(io.FileIO):
 
     def __init__(self, fd: int) -> None:
         super().__init__(fd, "w", closefd=False)
+        self.name = "<stdout>" if fd == 1 else "<stderr>"
 
     def seekable(self) -> bool:
         return False  # the descriptor may still lead to a file, until it is redirected
@@ -150,11 +145,29 @@ class PipeWriter(io.FileIO):
         return len(data)
 
 
+_writing = threading.RLock()
+"""A pipe takes only 4 KiB in one piece, so threads would mix their long lines."""
+
+
+def _renew_lock() -> None:
+    global _writing
+    _writing = threading.RLock()
+
+
+call_in_children(_renew_lock)
+
+
 def _write_all(fd: int, data: bytes | memoryview) -> None:
-    while True:
-        try:
-            if (count := os.write(fd, data)) == len(data):
-                return
-            data = memoryview(data)[count:]
-        except BlockingIOError:
-            time.sleep(_POLL_PERIOD_S)
+    with _writing:
+        while True:
+            try:
+                if (count := os.write(fd, data)) == len(data):
+                    return
+                data = memoryview(data)[count:]
+            except BlockingIOError:
+                time.sleep(_POLL_PERIOD_S)
+
+
+def unbuffered(fd: int) -> io.TextIOWrapper:
+    """Return a new text stream for a fork's stdout or stderr."""
+    return io.TextIOWrapper(PipeWriter(fd), "utf-8", "backslashreplace", write_through=True)

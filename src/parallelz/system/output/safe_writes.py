@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import sys
 
 from parallelz.ipython_shell import is_notebook
@@ -16,6 +17,16 @@ def write_safely(kind: str, text: str) -> None:
     """
     with contextlib.suppress(OSError, ValueError), footer.hidden():
         streams.write(kind, text)
+
+
+def write_lines_safely(kind: str, text: str) -> None:
+    """Like `write_safely`, but give a replacement of the stream one line in each call.
+
+    The program's own class may filter each call, or stamp it with the time.
+    """
+    is_plain = type(getattr(sys, kind)) is io.TextIOWrapper
+    with contextlib.suppress(OSError, ValueError), footer.hidden():
+        streams.write(kind, *([text] if is_plain else io.StringIO(text, newline="\n")))
 
 
 def write_news(text: str) -> None:

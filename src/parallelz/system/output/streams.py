@@ -19,19 +19,20 @@ from parallelz.system.calls import fill_standard_streams
 from parallelz.system.files import open_fd
 
 
-def write(kind: str, text: str) -> None:
-    """Write a string to "stdout" or "stderr" and flush it, if the program has this stream.
+def write(kind: str, *texts: str) -> None:
+    """Write strings to "stdout" or "stderr" and flush it, if the program has this stream.
 
     Unlike `print`, this escapes the characters that the stream cannot encode, and accepts a
     replacement of `sys.stdout` that has no `flush`.
     """
     stream = sys.stderr if kind == "stderr" else sys.stdout
     if stream is not None:
-        try:
-            stream.write(text)
-        except UnicodeEncodeError:  # on Windows, a pipe or file has a code page
-            encoding = getattr(stream, "encoding", None) or "ascii"
-            stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
+        for text in texts:
+            try:
+                stream.write(text)
+            except UnicodeEncodeError:  # on Windows, a pipe or file has a code page
+                encoding = getattr(stream, "encoding", None) or "ascii"
+                stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
         getattr(stream, "flush", bool)()
 
 

@@ -10,7 +10,7 @@ import io
 import sys
 from typing import Any
 
-from parallelz.system.output.pipes import PipeWriter
+from parallelz.system.output.pipes import PipeWriter, unbuffered
 from parallelz.system.output.streams import unbuffer_c_stdout
 
 _renewed: list[Any] = []
@@ -31,14 +31,16 @@ def renew() -> None:
                 _renew(stream)
     # The program passes all output of workers to its replacement, such as a tee. If a log
     # handler also wrote to that here, the tee's file would get each record twice.
-    for replacement, original in ((sys.stderr, sys.__stderr__), (sys.stdout, sys.__stdout__)):
-        if original is not None and type(replacement) is not io.TextIOWrapper:
-            with contextlib.suppress(TypeError):  # it is None, or has slots
-                vars(replacement)["write"] = original.write
+    for replacement, fd in ((sys.stderr, 2), (sys.stdout, 1)):
+        if type(replacement) is not io.TextIOWrapper:
+            # Not the `write` of the original stream, which may be detached.
+            with contextlib.suppress(TypeError, OSError):  # it is None, has slots, or is closed
+                vars(replacement)["write"] = unbuffered(fd).write
 
 
 def _renew(stream: Any) -> None:  # noqa: ANN401 - a TextIOWrapper
     buffer: Any = PipeWriter(stream.fileno())
+    buffer.name = getattr(stream, "name", buffer.name)
     _replaced.append(getattr(stream.buffer, "raw", stream.buffer))
     if type(stream.buffer) is io.BufferedWriter:
         io.BufferedWriter.__init__(stream.buffer, buffer)

@@ -19,7 +19,7 @@ from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
 from parallelz.system.output import streams
-from parallelz.system.output.safe_writes import write_news, write_safely
+from parallelz.system.output.safe_writes import write_lines_safely, write_news, write_safely
 
 LINES_MAX = 1000
 LINES_PER_S = 10
@@ -123,7 +123,7 @@ class OutputEcho:
             if not self._is_only_copy:
                 self._shown.add(key)
             heading = f"[{kind}:{engine_id}] " if self._has_headings else ""
-            write_safely(kind, heading + part + "\n" * (not part.endswith("\n")))
+            write_lines_safely(kind, heading + part + "\n" * (not part.endswith("\n")))
 
     def add_displays(
         self, task_id: TaskId, engine_id: EngineId | None, displays: Sequence[Mapping[str, Any]]

@@ -1,0 +1,52 @@
+"""Empties pipes whose reader is gone, so that their writers can go on. Only for Linux.
+
+Without a reader, a task or a solver would die of SIGPIPE at its next print, even while it saves
+a checkpoint. A reader that does not read would block it after 64 KB.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection
+from subprocess import DEVNULL, Popen
+
+from parallelz.system.processes.fork_links import PrivateFile
+
+# A batch system signals all processes of a job. Each `cat` ends with its pipe's last writer.
+_SCRIPT = """# parallelz
+trap '' HUP INT TERM USR1 USR2 XCPU
+read order
+[ "$order" = exit ] || for fd do cat /proc/self/fd/$fd & done
+"""
+
+
+class Drain:
+    """A shell that waits until this process dies, and then drops what is written to pipes.
+
+    `readers` are the reading ends, of which it gets copies. Unlike a fork, it starts quickly
+    beside a large program, holds none of its memory, and survives ``pkill python``.
+    """
+
+    def __init__(self, readers: Collection[int]) -> None:
+        self._shell: Popen[bytes] | None = None
+        self._its_end, self._end = map(PrivateFile, os.pipe())
+        with contextlib.suppress(OSError):  # no shell, or too many processes
+            self._shell = Popen(
+                ["/bin/sh", "-c", _SCRIPT, "sh", *map(str, readers)],
+                stdin=self._its_end.fd,
+                stdout=DEVNULL,
+                stderr=DEVNULL,
+                pass_fds=readers,
+                cwd="/",
+                start_new_session=True,
+            )
+
+    def close(self, *, reads: bool = False) -> None:
+        """Make the shell exit; with `reads`, it leaves readers behind, as after a death."""
+        # Not merely an end of file, which a fork of another thread could delay.
+        os.write(self._end.fd, b"read\n" if reads else b"exit\n")
+        self._end.close()
+        self._its_end.close()  # it was kept, so that the write cannot fail
+        if self._shell is not None:
+            self._shell.wait()

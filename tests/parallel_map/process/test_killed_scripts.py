@@ -1,0 +1,145 @@
+"""Tasks and their programs can print and save their work after the script has been killed."""
+
+import contextlib
+import signal
+import subprocess
+import sys
+import time
+
+import psutil
+import pytest
+from helpers_slurm import running_slurm
+
+pytestmark = [pytest.mark.process, pytest.mark.linux(reason="only Linux forks the program")]
+
+SOLVER = """
+save() {
+    trap '' TERM
+    until [ -e script-is-dead ]; do sleep 0.02; done
+    seq 50000 && seq 50000 >&2 && touch "saved-$1"
+    exit
+}
+trap "save $1" TERM
+touch "ready-$1"
+while :; do sleep 0.1; done
+"""
+
+SCRIPT = """
+import os, signal, subprocess, sys, time
+from pathlib import Path
+import parallelz
+
+def save(name):
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    while not Path("script-is-dead").exists():
+        time.sleep(0.02)
+    print("state " * 50_000)
+    os.write(2, b"state " * 50_000)
+    Path(f"saved-{name}").touch()
+    os._exit(1)
+
+def work(name):
+    if name == "crash":
+        os._exit(1)
+    if name == "solver":
+        subprocess.run(["sh", "solver.sh", name])
+    signal.signal(signal.SIGTERM, lambda *_: save(name))
+    Path(f"ready-{name}").touch()
+    while True:
+        time.sleep(0.1)
+
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+parallelz.map(work, sys.argv[1:], n=2, return_exceptions=True, progress=False)
+"""
+
+
+def wait_until(is_true):
+    give_up_s = time.monotonic() + 60
+    while not is_true():
+        assert time.monotonic() < give_up_s
+        time.sleep(0.02)
+
+
+def has_ended(process):
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+@pytest.fixture
+def has_two(tmp_path):
+    (tmp_path / "script.py").write_text(SCRIPT)
+    (tmp_path / "solver.sh").write_text(SOLVER)
+    return lambda word: len([*tmp_path.glob(f"{word}-*")]) == 2
+
+
+@pytest.mark.alone(reason="handlers get only two seconds after their script has died")
+@pytest.mark.parametrize(
+    ("number", "hits_all", "first_items"),
+    [
+        (signal.SIGTERM, False, []),
+        (signal.SIGKILL, False, ["crash"]),
+        (signal.SIGTERM, True, []),
+    ],
+)
+def test_handlers_print_much_and_save(
+    tmp_path, has_two, back_end, number, hits_all, first_items
+):
+    command = [sys.executable, "script.py", *first_items, "task", "solver"]
+    with subprocess.Popen(command, cwd=tmp_path) as script:
+        try:
+            wait_until(lambda: has_two("ready"))
+            others = psutil.Process(script.pid).children(recursive=True)
+            for each in others * hits_all:  # as a batch system does
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    each.send_signal(number)
+        finally:
+            script.send_signal(number)
+    (tmp_path / "script-is-dead").touch()
+    wait_until(lambda: all(map(has_ended, others)))
+    assert has_two("saved")
+
+
+def test_a_worker_starts_no_further_item_without_its_script(tmp_path):
+    script = """if True:
+        import os, signal, time, parallelz
+        program = os.getpid()
+        def work(number):
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            if number == 0:
+                os.kill(program, signal.SIGKILL)
+                while os.getppid() == program:
+                    time.sleep(0.01)
+                time.sleep(0.05)
+            print("state " * 50_000)
+            with open("done", "a") as file:
+                print(os.getpid(), file=file)
+        parallelz.map(work, range(3), n=1)
+    """
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=False)
+    done = tmp_path / "done"
+    wait_until(lambda: done.exists() and done.read_text())
+    with contextlib.suppress(psutil.NoSuchProcess):
+        worker = psutil.Process(int(done.read_text().split()[0]))
+        wait_until(lambda: has_ended(worker))
+    assert len(done.read_text().split()) == 1
+
+
+@pytest.mark.service
+@pytest.mark.alone(reason="this Slurm kills a job two seconds after SIGTERM")
+def test_handlers_save_when_slurm_ends_the_job(tmp_path, has_two, back_end):
+    (tmp_path / "slurm").mkdir()
+    command = (
+        f"trap : TERM; {sys.executable} script.py task solver; touch script-is-dead; sleep 9"
+    )
+    with running_slurm(tmp_path / "slurm") as slurm:
+        job = slurm.run(
+            "sbatch", "--parsable", "-c", "2", "-D", str(tmp_path), "--wrap", command
+        )
+        try:
+            slurm.wait_until(lambda: has_two("ready"))
+        finally:
+            slurm.run("scancel", job)
+        slurm.wait_until(lambda: not slurm.run("squeue", "-h"))
+    assert has_two("saved")
