@@ -11,6 +11,14 @@ from parallelz.system.machine.cores import cores
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import ClusterWarning
 
+PLAIN_OPTIONS = frozenset(
+    ["n", "engines", "threads", "memory_limit", "hwm", "breakpoint_wait", "engine_timeout"]
+)
+"""The options with which a local cluster may be kept, or be spared if all results are cached.
+
+With others, engines might run the user's code at their start, hold GPUs, or keep a history.
+"""
+
 _ELSEWHERE = ("host", "profile", "profile_dir")
 
 

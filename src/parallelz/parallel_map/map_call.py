@@ -195,7 +195,11 @@ class MapCall(NamedTuple):
         flags = self.given_flags
         checked_label("label", flags.get("label"))
         streams_of(flags.get("seed"))
-        if self.flags.keys() <= _NAMED_FLAGS and flags.keys() <= PLAIN_FLAGS:
+        if "cache" in flags:
+            from parallelz.store.result_cache import cache_of
+
+            cache_of(flags["cache"])
+        if self.flags.keys() <= _NAMED_FLAGS and flags.keys() <= {*PLAIN_FLAGS, "cache"}:
             return
         from parallelz.client.views.balanced import LoadBalancedView  # slow to import
 
@@ -206,10 +210,6 @@ class MapCall(NamedTuple):
         for name, option in options_of(LoadBalancedView).items():
             if name in flags:
                 option.check(flags[name])
-        if "cache" in flags:
-            from parallelz.client.cache.calls import cache_of
-
-            cache_of(flags["cache"])
 
     def _check_for_threads(self) -> None:
         given = {**self.flags, "cluster_options": self.cluster_options}

@@ -61,6 +61,8 @@ BYTES_MAX_VARIABLE = "PARALLELZ_CACHE_BYTES_MAX"
 AUXILIARY = b"\0aux"
 """The end of the keys of records that do not count as results."""
 
+UNREAD: Stored = (b"", ())
+
 _ABOUT = "about.json"
 _KEYS_VERSION = "keys_version"  # in that file, since 0.7.0
 _LIMIT = "limit"
@@ -204,14 +206,14 @@ class Cache:
             if other_name == name and parts and not path.name.endswith(digest.hex()):
                 yield parts
 
-    def has_shelves(self, name: str, *, other_than: bytes) -> bool:
-        """Return whether the cache has another version of the function `name`.
+    def has_shelves(self, name: str, *, other_than: bytes | None = None) -> bool:
+        """Return whether the cache has any version of the function `name`.
 
         Versions whose digests begin with `other_than` do not count. All digests since release
         0.2.0 have the same beginning, so this shows whether to look for results of older
         releases.
         """
-        start = f"{_slug(name)}-{other_than.hex()}"
+        start = () if other_than is None else f"{_slug(name)}-{other_than.hex()}"
         return any(not p.name.startswith(start) for p in self._root.glob(f"{_slug(name)}-*"))
 
     @property
@@ -239,6 +241,22 @@ class Cache:
                 f" {privacy.command_to_protect(root)}"
             )
         return root
+
+
+def cache_of(value: object) -> Cache | None:
+    """Return the `Cache` that the user's option ``cache`` selects, or None for no caching.
+
+    True selects the default directory, and a path selects that directory.
+    """
+    if value is None or value is False:
+        return None
+    if value is True:
+        return Cache()
+    if isinstance(value, Cache):
+        return value
+    if isinstance(value, str | os.PathLike) and os.fspath(value):
+        return Cache(value)
+    raise TypeError(f"cache must be True, False, a directory or a Cache, not {value!r:.80}")
 
 
 def auxiliary_key(*parts: bytes) -> bytes:
@@ -337,11 +355,12 @@ class Shelf:
         """Return the result for each key; None if there is none, or it is damaged."""
         return [each[0] if each else None for each in self.find_all(keys)]
 
-    def find_all(self, keys: Iterable[bytes]) -> list[list[Stored]]:
+    def find_all(self, keys: Iterable[bytes], *, start: bytes = b"") -> list[list[Stored]]:
         """Return for each key the list of all undamaged values that are stored under it.
 
         A key may have several, such as results from before and after an input file changed, so
-        the caller can look for one that is still valid.
+        the caller can look for one that is still valid. If `start` is a byte, a large value
+        with frames or another first byte is not read, and `UNREAD` takes its place.
         """
         found = []
         with self._lock, contextlib.ExitStack() as stack:
@@ -361,8 +380,14 @@ class Shelf:
                         if location.file not in files:
                             file = open_own(self.path / location.file)
                             files[location.file] = stack.enter_context(file)
-                        files[location.file].seek(location.offset)
-                        records += filter(None, [read_body(files[location.file], location)])
+                        file = files[location.file]
+                        file.seek(location.offset)
+                        if start and (
+                            location.frame_count or not file.peek().startswith(start)
+                        ):
+                            records.append(UNREAD)
+                        else:
+                            records += filter(None, [read_body(file, location)])
                 found.append(records)
         return found
 

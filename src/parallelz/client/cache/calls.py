@@ -1,29 +1,25 @@
 """Calls with ``cache=``: looks up their results, and submits only the missing ones.
 
 Each item is a task of its own, so it is stored as soon as it finishes, and its result cannot
-depend on how the items were divided. `serialize.fingerprints` computes the keys,
-`entries` checks what tasks have used, and `store.result_cache` has the files.
+depend on how the items were divided. `lookup` finds the stored results.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
 import marshal
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from types import FunctionType, ModuleType
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
-from parallelz.client.cache.entries import Entries, FormerEntries
+from parallelz.client.cache.engines import Engines
+from parallelz.client.cache.lookup import GROUP_MAX, Lookup, calls_of
 from parallelz.client.cache.messages import (
-    MissReasons,
     not_kept_text,
     program_text,
     refusal_for,
 )
-from parallelz.client.cache.reading_notice import ReadingNotice
 from parallelz.client.cache.results import (
     CachedMapResult,
     CachedResult,
@@ -44,65 +40,26 @@ from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
-from parallelz.client.wire.outgoing.initializers import Origins
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
-from parallelz.ids import digest_of
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.protocol.messages import TaskOptions
-from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.fingerprints.agreement import report_in
 from parallelz.serialize.fingerprints.calls import (
-    DIGEST_START,
-    CallKeys,
     Context,
-    add_digests,
-    digest_of_parts,
-)
-from parallelz.serialize.fingerprints.changed_modules import ChangeDigests
-from parallelz.serialize.fingerprints.engine_versions import EngineVersions
-from parallelz.serialize.fingerprints.functions import Fingerprint
-from parallelz.serialize.fingerprints.surplus import (
-    INITIALIZER,
-    may_be_same,
-    surplus_in,
 )
 from parallelz.serialize.functions.definitions import observed
-from parallelz.serialize.lazy_input.passive import are_in_memory
+from parallelz.serialize.lazy_input.passive import are_in_memory, are_passive
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
-from parallelz.serialize.module_state.reads import some_rows_of
-from parallelz.serialize.payload import BOUND, PLAIN, Call
+from parallelz.serialize.payload import BOUND, Call
 from parallelz.serialize.references import Reference
-from parallelz.serialize.setups.engine_names import EngineNames
-from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
 from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.safe_writes import write_news
 from parallelz.warning_categories import CorrectnessWarning
 
-GROUP_MAX = 1024
-"""Items that are submitted together. Their results are stored while the next are pickled."""
-
-EARLIER_COUNT_MAX = 3  # shelves of 0.6.0 to search; each has its own keys, which take time
-
 CacheChoice = bool | str | os.PathLike[str] | Cache
-
-
-def cache_of(value: object) -> Cache | None:
-    """Return the `Cache` that the user's option ``cache`` selects, or None for no caching.
-
-    True selects the default directory, and a path selects that directory.
-    """
-    if value is None or value is False:
-        return None
-    if value is True:
-        return Cache()
-    if isinstance(value, Cache):
-        return value
-    if isinstance(value, str | os.PathLike) and os.fspath(value):
-        return Cache(value)
-    raise TypeError(f"cache must be True, False, a directory or a Cache, not {value!r:.80}")
 
 
 AnyView = Any
@@ -134,6 +91,7 @@ class CachedCalls:
         self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
+        self._ahead: Lookup | None = view._lookup
         self._mode: MapMode = view._mode
         self._of_map = self._of_single_call()
         self._sequences: Sequence[Any] = ()  # of a map whose items stay as they are
@@ -148,84 +106,42 @@ class CachedCalls:
     def _of_single_call(self) -> MapFunction:
         return MapFunction(self._connection, DEFAULT_MODE, self._function, ())
 
-    def _read_function(self) -> None:
+    def _read_function(self, ahead: Lookup | None = None) -> None:
         """Hash the function with all it depends on, and open its results in the cache.
 
         None of the user's code may run between this and `_fix`, which pickles the function.
         Otherwise the engines could get another state than the one that was hashed.
-        """
-        cache, name = self._cache, self._name
-        with refusal_for(name):
-            around = EngineSurroundings(self._connection, self._targets, cache.digests_folder)
-            keys_with = functools.partial(self._keys_with, around, around.versions())
-            self._are_versions_assumed = around.are_versions_assumed
-            self._keys = keys_with({})
-            self._entries = Entries(cache, name, self._keys, self._warn, around)
-            self._shelf = self._entries.shelf
-            self._earlier: list[tuple[CallKeys, Entries]] = []
-            for surplus in itertools.islice(self._surplus_of_shelves(), EARLIER_COUNT_MAX):
-                keys = keys_with(surplus)
-                if keys.digest != self._keys.digest and cache.shelf(name, keys.digest):
-                    self._earlier.append((keys, Entries(cache, name, keys, self._warn, around)))
-            self._former: FormerEntries | None = None
-            if cache.has_shelves(name, other_than=DIGEST_START):
-                with contextlib.suppress(CannotCache):  # then that release has refused it
-                    keys = keys_with({}, is_former=True)
-                    if shelf := cache.shelf(name, keys.digest):
-                        self._former = FormerEntries(shelf, keys, self._entries)
-        is_known = bool(self._shelf or self._earlier or self._former)
-        self._reasons = MissReasons(cache, name, self._keys, self._shelf, is_known=is_known)
 
-    def _keys_with(
-        self,
-        around: EngineSurroundings,
-        engine_versions: Mapping[str, str],
-        surplus: Mapping[str, bytes],
-        *,
-        is_former: bool = False,
-    ) -> CallKeys:
-        """Return the object that computes the cache keys for calls of this function.
-
-        To find the results of earlier releases, the keys must be computed as those did.
-        `surplus` adds digests that release 0.6.0 included and this one omits, such as the
-        version of parallelz. `is_former` selects the keys of releases before 0.2.0.
+        `ahead` has done that before the engines started. It serves if they are as it expected.
         """
         connection, of_map = self._connection, self._of_map
-        versions = EngineVersions(engine_versions, surplus)
-        origins = [origin for each in self._steps for origin in each.origins()]
-        more = _parts_of_initializers(connection, origins, versions, of_map.mode)
-        if self._streams is not None:
-            more["the seed"] = digest_of([repr(self._streams.seed).encode()])
-        changes = _digests_of_changes(of_map, surplus)
-        make = functools.partial(
-            CallKeys,
-            self._function,
-            functools.partial(_check_engines, connection.engine_names),
-            more,
-            parts_for=changes.parts_for,
-            cwd=around.cwd,
-            versions=versions,
-            is_former=is_former,
-            at_module=ReadingNotice(self._name).at_module,
-        )
-        with collection_paused():
-            keys, _ = pickling(None, make)
-        add_digests(keys.code_states, changes.states)
-        if keys.reads_environment and _sets_environment(origins):
-            keys.reads_environment = False  # the initializer is in the key
-        return keys
+        with refusal_for(self._name):
+            around = EngineSurroundings(connection, self._targets, self._cache.digests_folder)
+            versions = around.versions()
+        self._are_versions_assumed = around.are_versions_assumed
+        if ahead is not None and versions == ahead.engines.versions:
+            self._lookup, of_map.changes = ahead, ahead.changes
+            if ahead.changes is not None:
+                ahead.changes.linter = connection.linter
+            ahead.entries.stamp_again()  # a fork flushes the program's open files
+        else:
+            self._lookup = Lookup(
+                self._cache,
+                self._function,
+                Engines(around, versions, connection.engine_names, [*self._initializers()]),
+                streams=self._streams,
+                changes=of_map.changes,
+                sequences=of_map.sequences,
+                shares_data=self._mode.copies is False,
+            )
+        self._keys, self._entries = self._lookup.keys, self._lookup.entries
+        self._reasons = self._lookup.reasons
 
-    def _surplus_of_shelves(self) -> Iterator[Mapping[str, bytes]]:
-        """Yield the extra digests under which release 0.6.0 may have cached this function.
-
-        That release put more into its keys, such as the version of parallelz. There is one
-        mapping for each stored version of the function that may differ from this one only in
-        that way.
-        """
-        keys, changes = self._keys, self._of_map.changes
-        if keys.versions.has_met_parallelz or (changes and changes.for_cache()):
-            stored = self._cache.other_states(self._name, keys.digest)
-            yield from (surplus_in(each) for each in stored if may_be_same(each, keys.parts))
+    def _initializers(self) -> Iterator[tuple[object, Call, bytes]]:
+        for function, call, sent in (origin for k in self._steps for origin in k.origins()):
+            definition = self._connection.definitions.plain(function, self._of_map.mode)
+            is_same = sent == state_of_step(definition, dump_waiting(call))
+            yield function, call, b"" if is_same else sent
 
     def _fix(self) -> Fixed:
         """Pickle the function once, in a form that makes engines report the files it uses.
@@ -256,11 +172,7 @@ class CachedCalls:
         """
         if are_in_memory(sequences):
             self._sequences = sequences
-            self._read_once(repeated_in(sequences, COUNT_MIN))
-
-    def _read_once(self, values: Mapping[int, object]) -> None:
-        for keys in (self._keys, *(each for each, _ in self._earlier)):
-            keys.read_once(values)
+            self._lookup.read_once(repeated_in(sequences, COUNT_MIN))
 
     def _call_for(self, miss: _Miss) -> Call:
         """Return the call to submit for an item that is not in the cache. Call `_fix` first.
@@ -281,9 +193,8 @@ class CachedCalls:
         places = [self._place(call)]
         if self._found_count and self._keys.digest not in self._use.said:
             self._use.said.add(self._keys.digest)  # once, because a loop may make many calls
-            write_news(
-                f"Found results of {self._name} in the cache, {len(self._shelf):,} in all\n",
-            )
+            count = len(self._entries.shelf)
+            write_news(f"Found results of {self._name} in the cache, {count:,} in all\n")
         return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
 
     def map(
@@ -294,20 +205,15 @@ class CachedCalls:
         Return one result for all items, cached and new, in their order, and print how many were
         found. `options` go to the constructor of that result.
         """
-        self._of_map, streams = function, self._streams
-        rows: Iterable[tuple[object, ...]] = zip(*sequences, strict=False)
-        if not all(type(each) in (list, tuple, range) for each in sequences):
-            with collection_paused():
-                rows = [*rows]  # now, because a generator may change the function's variables
-        calls: Iterator[Call] = ((PLAIN, args, {}) for args in rows)
-        if streams is not None:
-            calls = map(streams.seeded, calls, streams.indices)
-        self._read_function()
+        self._of_map = function
+        calls = calls_of(sequences, self._streams)
+        self._read_function(self._ahead)
         self._take_sequences(sequences)
         places = self._places(calls)
         self._sequences = self._sent = ()  # the result refers to this object
+        self._lookup.changes = None
         self._of_map = self._of_single_call()
-        self._read_once({})
+        self._lookup.read_once({})
         self._report()
         return CachedMapResult(self._connection, places, self._name, self._keeper, **options)
 
@@ -329,13 +235,10 @@ class CachedCalls:
         if self._mode.copies is False:
             self._take_sequences(sequences)
         self._fix()
+        may_edit_files = not are_passive(sequences)
 
         def submit(call: Call) -> Submission:
-            self._keys.look_again()
-            for keys, _ in self._earlier:
-                keys.look_again()
-            if self._former is not None:
-                self._former.keys.look_again()
+            self._lookup.look_again(at_folders=may_edit_files)
             return self._place(call)[0]
 
         ledger, streams = self._connection.ledger, self._streams
@@ -367,7 +270,7 @@ class CachedCalls:
         hits, missing, are_hits = submission_of_hits(self._name), list[_Miss](), bytearray()
         with refusal_for(self._name), collection_paused():
             while group := [*itertools.islice(calls, GROUP_MAX)]:
-                (keys, found), _ = pickling(None, self._look_up, group)
+                keys, found = self._lookup.find(group, self._use.outputs)
                 add_hits(hits, [each for each in found if not isinstance(each, str)])
                 for call, (key, context), each in zip(group, keys, found, strict=True):
                     if isinstance(each, str):
@@ -382,6 +285,7 @@ class CachedCalls:
                 f" your program's versions of packages. The engines may have others{advice}",
                 CorrectnessWarning,
             )
+        self._warn_of_objection()
         self._warn_of_program()
         self._use.give_warnings()
         self._found_count += hits.count
@@ -402,50 +306,6 @@ class CachedCalls:
             return
         self._use.said.add(topic)
         self._use.warn_once(program_text(self._name, names), CorrectnessWarning)
-
-    def _look_up(
-        self, calls: Sequence[Call]
-    ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
-        """Return the cache key of each call, and what the cache has for each.
-
-        That is the stored result, or a text such as "data.csv has changed" if the result is
-        outdated, or "" if there is none.
-        """
-        keys = [*map(self._keys.key_of, calls)]
-        found = self._entries.find(keys)
-        if (former := self._former) is not None:
-            for place, call in enumerate(calls):
-                with contextlib.suppress(CannotCache):  # then that release has refused it
-                    key, _ = former.keys.key_of(call)  # for all, because it counts equal calls
-                    found[place] = found[place] or former.find(
-                        key, keys[place][1], self._use.outputs
-                    )
-        keys, found = self._with_shared_data(self._entries, keys, found)
-        for earlier, entries in self._earlier:
-            their_keys = [*map(earlier.key_of, calls)]  # of all, because it counts equal calls
-            theirs = self._with_shared_data(entries, their_keys, entries.find(their_keys))[1]
-            found = _merged(found, theirs)
-            if self._entries.compared_for_program is None:
-                self._entries.compared_for_program = entries.compared_for_program
-        return keys, found
-
-    def _with_shared_data(
-        self, entries: Entries, keys: list[tuple[bytes, Context]], found: list[Stored | str]
-    ) -> tuple[list[tuple[bytes, Context]], list[Stored | str]]:
-        """For a map with ``copy=False``, also look up results under its separate keys.
-
-        The tasks of such a map share their data and might change it. So their results are
-        cached under keys of their own, where other maps do not find them.
-
-        `keys` and `found` are the ordinary keys and their lookups in `entries`. Return the
-        separate keys and both lookups merged. For any other map, return `keys` and `found`
-        unchanged.
-        """
-        if self._mode.copies is not False:
-            return keys, found
-        # Tasks may break their promise, so only such maps find what they have computed.
-        keys = [(digest_of([key, b"copy=False"]), context) for key, context in keys]
-        return keys, _merged(found, entries.find(keys))
 
     def _submit_missing(self, missing: Sequence[_Miss]) -> list[TaskRef]:
         places: list[TaskRef] = []
@@ -474,39 +334,23 @@ class CachedCalls:
         entries = []
         for (key, context, stamps), data, frames in results:
             report = report_in(data, frames)
-            if report is not None and self._former is not None:
+            if report is not None and self._lookup.former is not None:
                 self._use.outputs.update(report.written)
             stored = cast("Stored", self._keys.portable(data, frames, context))
             entries.append((key, context, stamps, report, stored))
         self._entries.add(entries)
+        self._warn_of_objection()
 
-    def _warn(self, cause: str) -> None:
-        """Warn the user that results are not being cached because of `cause`.
+    def _warn_of_objection(self) -> None:
+        """Warn the user if results are not being cached.
 
-        An example of a cause is "data.csv changed while they ran". The tasks continue, but the
-        next run must compute their results again. The warning comes only once for each version
-        of the function and the data that it reads.
+        The tasks continue, but the next run must compute their results again. The warning comes
+        only once for each version of the function and the data that it reads.
         """
-        if (self._keys.digest, "not stored") not in self._use.said:
-            self._use.said.add((self._keys.digest, "not stored"))
-            self._use.warn_once(not_kept_text(self._name, cause))
-
-
-def _merged(first: list[Stored | str], second: list[Stored | str]) -> list[Stored | str]:
-    """Merge two cache lookups of the same calls, and prefer a stored result for each call.
-
-    An entry that is a string means a miss, and says what has changed, if that is known.
-    """
-    pairs = zip(first, second, strict=True)
-    return [other or each if isinstance(each, str) else each for each, other in pairs]
-
-
-def _digests_of_changes(of_map: MapFunction, surplus: Mapping[str, bytes]) -> ChangeDigests:
-    if of_map.changes is None:
-        return ChangeDigests((), bool, None, surplus)
-    sequences: Any = of_map.sequences
-    rows = some_rows_of(sequences) if are_in_memory(sequences) else None
-    return ChangeDigests(of_map.changes.for_cache(), of_map.changes.is_read, rows, surplus)
+        topic = self._keys.digest, "not stored"
+        if self._lookup.objection and topic not in self._use.said:
+            self._use.said.add(topic)
+            self._use.warn_once(not_kept_text(self._name, self._lookup.objection))
 
 
 class _Miss(NamedTuple):
@@ -530,9 +374,6 @@ class _Miss(NamedTuple):
     change: str  # that has outdated its result; "": it had none
 
 
-# -- what cannot be cached ----------------------------------------------------------------
-
-
 def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:
     if is_bound:
         raise CannotCache(
@@ -548,86 +389,3 @@ def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:
             "with `after` or `follow`, it may depend on what other tasks leave behind. Pass"
             " their results as arguments, or wait for them first"
         )
-
-
-def _check_engines(names: EngineNames, found: Fingerprint) -> None:
-    """Raise CannotCache if code reads a variable that may have been set on the engines.
-
-    This program does not know the value of such a variable, so the cache key cannot cover it.
-    `found` lists the variables that the cached function reads, and `names` has those that were
-    set on the engines, as by `push`.
-    """
-    _check_names(names, found)
-    for module, name in found.module_variables if names.mentioned else ():
-        if _may_have_changed(names, module, name):
-            raise CannotCache(
-                f"it reads {module.__name__}.{name}, which code that you ran on the engines may"
-                " have changed, so only they know its value. Pass it as an argument"
-            )
-
-
-def _check_names(names: EngineNames, found: Fingerprint, allowed: Collection[str] = ()) -> None:
-    for name, reader in found.program_names.items():
-        if name in allowed:
-            continue
-        if names.is_set(name):
-            raise CannotCache(
-                f"{reader} reads {name!r}, which you have set on the engines, so only they know"
-                " its value. Pass it as an argument, or define it only in this program, after"
-                " rc[:].clear()"
-            )
-        if name in found.missing:
-            raise CannotCache(
-                f"{reader} reads {name!r}, which this program does not define, so only the"
-                " engines can have its value. Define it here, or pass it as an argument"
-            )
-
-
-def _may_have_changed(names: EngineNames, module: ModuleType, name: str) -> bool:
-    """Return whether code that was run on the engines may have set the variable `module.name`.
-
-    The cache cannot know its value then. `names` records the names that initializers and calls
-    on particular engines have mentioned and assigned.
-    """
-    if name in names.written and module.__name__.rpartition(".")[2] in names.mentioned:
-        return True
-    called = (vars(module).get(word) for word in names.mentioned & vars(module).keys())
-    return any(
-        name in assigned
-        for function in called
-        if type(function) is FunctionType
-        for assigned in assigned_by_function(function)
-    )
-
-
-def _sets_environment(origins: Origins) -> bool:
-    """Return whether the code of any initializer seems to use environment variables.
-
-    `origins` has the initializers with their arguments. If one may set variables, the engines'
-    environment can differ from the program's, so the cache relies on the initializer's digest
-    instead.
-    """
-    found = (pickling(None, Fingerprint, (function, call))[0] for function, call, _ in origins)
-    return any(each.words & ENVIRONMENT_WORDS for each in found)
-
-
-def _parts_of_initializers(
-    connection: Connection, origins: Origins, versions: EngineVersions, mode: MapMode
-) -> dict[str, bytes]:
-    """Return a digest of each initializer and its arguments, by label, for the cache key.
-
-    An initializer may change the settings of libraries, and thus the results. So results that
-    were cached with another initializer must not be reused.
-    """
-    parts = {}
-    names = connection.engine_names
-    for number, (function, call, sent) in enumerate(origins, 1):
-        found, _ = pickling(None, Fingerprint, (function, call))
-        own = [each for code in found.functions for each in assigned_by_function(code)]
-        _check_names(names, found, allowed={*itertools.chain(*own)})
-        digest = digest_of_parts(versions.parts_of(found))
-        definition = connection.definitions.plain(function, mode)
-        if sent != state_of_step(definition, dump_waiting(call)):
-            digest += sent  # engines have run it in a state that this program no longer has
-        parts[f"{INITIALIZER}{number} ({name_of(function)})"] = digest
-    return parts

@@ -14,8 +14,9 @@ import itertools
 import marshal
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
-from parallelz.client.cache.files import Files, FileSource
+from parallelz.client.cache.files import Files, FileSource, RecentAnswers
 from parallelz.client.cache.folders import BY_FILE, IN_DOUBT, ProgramFolders
 from parallelz.errors import CannotCache
 from parallelz.serialize.fingerprints.agreement import Report
@@ -36,7 +37,7 @@ from parallelz.serialize.fingerprints.uses import (
     text_of_use,
 )
 from parallelz.store.log_files import Stored
-from parallelz.store.result_cache import Cache, Shelf, auxiliary_key
+from parallelz.store.result_cache import UNREAD, Cache, Shelf, auxiliary_key
 
 Uses = dict[Use, State]
 Stamps = Mapping[Use, bytes]
@@ -45,6 +46,31 @@ _NOTES = b"N"  # no result begins like this
 _ANY: State = (b"any", b"")  # of a folder whose files count one by one
 _PROGRAM: Use = (-1, "")  # in notes, with the state `_ANY`: the task has started a program
 _NO_REPORT = Report({}, [], {}, {}, is_opaque=False, cwd="", objection="")
+
+
+class _Unread(NamedTuple):
+    """A valid result that is still on the disk."""
+
+    shelf: Shelf
+    key: bytes
+
+
+Located = Stored | _Unread | str
+
+
+def read_located(located: Sequence[Located]) -> list[Stored | str]:
+    """Read the results that `Entries.locate` has left on the disk; a damaged one gives ""."""
+    unread = [each for each in located if isinstance(each, _Unread)]
+    records = {
+        shelf: iter(shelf.find_all(each.key for each in unread if each.shelf is shelf))
+        for shelf in {each.shelf for each in unread}
+    }
+    return [
+        next((k for k in next(records[each.shelf]) if not k[0].startswith(_NOTES)), "")
+        if isinstance(each, _Unread)
+        else each
+        for each in located
+    ]
 
 
 class Entries:
@@ -74,10 +100,24 @@ class Entries:
         self.shelf = cache.shelf(name, keys.digest)
         self.cwd, self._surroundings = surroundings.cwd, surroundings
         self._name, self._keys, self._warn = name, keys, warn
+        self._of_folders, self._shared_records = RecentAnswers(), RecentAnswers()
         self.stamps = self.stamps_of([keys.context])[0]
         self.compared_for_program: list[str] | None = None
         self._outputs: set[str] = set()  # among the function's strings, as stored by this
         self._shared_changes: dict[tuple[str, bytes], str] = {}
+        self.look_again()
+
+    def look_again(self) -> None:
+        """Forget the recent states of folders, because the program may have just edited one."""
+        self._of_folders.clear()
+
+    def stamp_again(self) -> None:
+        """Take `stamps` anew. Call this only before any task has run."""
+        self.look_again()
+        stamps = self.stamps_of([self._keys.context])[0]
+        self.look_again()
+        if stamps != self.stamps:
+            self.stamps, self._shared_changes = stamps, {}
 
     def look(self, *, waits_for_engine: bool = True) -> Files:
         """Return a new `Files` object, which tells the state of the files that tasks see.
@@ -87,7 +127,7 @@ class Entries:
         `waits_for_engine`, and otherwise raises CannotCache.
         """
         here = self._surroundings.files(waits_for_engine=waits_for_engine)
-        here.code_states = self._keys.code_states
+        here.code_states, here.of_folders = self._keys.code_states, self._of_folders
         return here
 
     def named_in(self, contexts: Sequence[Context], here: Files) -> Iterator[list[Use]]:
@@ -131,13 +171,16 @@ class Entries:
         Otherwise the entry is a text such as "data.csv has changed", or "" if nothing is
         stored.
         """
+        return read_located(self.locate(keys))
+
+    def locate(self, keys: Sequence[tuple[bytes, Context]]) -> list[Located]:
+        """Do what `find` does, but leave large results on the disk, for `read_located`."""
         here = self.look()
         has = functools.partial(_has_after_move, here)
-        found: list[Stored | str] = []
+        found: list[Located] = []
         programs = ProgramFolders(self.shelf, here)
-        noted: dict[int, bytes] = {}
         plain_change = self._shared_change(self.cwd, b"", here)
-        candidates = [*self.shelf.find_all(key for key, _ in keys)]
+        candidates = self.shelf.find_all((key for key, _ in keys), start=_NOTES)
         contexts = [
             context if records else NO_CONTEXT
             for (_, context), records in zip(keys, candidates, strict=True)
@@ -146,9 +189,10 @@ class Entries:
         for (key, _), records, named in zip(
             keys, candidates, self.named_in(contexts, here), strict=True
         ):
-            outcome: Stored | str = ""
+            outcome: Located = ""
             doubt = ""
             for record in records:
+                result: Located = _Unread(self.shelf, key) if record is UNREAD else record
                 if not record[0].startswith(_NOTES):
                     change = plain_change or (named and f"{text_of_use(named[0])} is new")
                 else:
@@ -160,10 +204,10 @@ class Entries:
                     if not (
                         change := next(changes, "") or self._shared_change(cwd, shared, here)
                     ):
-                        noted[len(found)] = auxiliary_key(key, record[0])
+                        result = _Unread(self.shelf, auxiliary_key(key, record[0]))
                         self._note_program(uses)
                 if not change:
-                    outcome = record
+                    outcome = result
                     break
                 outcome = outcome or str(change)
                 if str(change).endswith(IN_DOUBT):
@@ -172,8 +216,6 @@ class Entries:
                 if doubt:
                     self._warn(doubt)
             found.append(outcome)
-        for place, stored in zip(noted, self.shelf.find(noted.values()), strict=True):
-            found[place] = stored or ""
         return found
 
     def _note_program(self, uses: Uses) -> None:
@@ -236,7 +278,7 @@ class Entries:
             check.questions_on(report or _NO_REPORT, stamps)
             for _, _, stamps, report, _ in results
         )
-        here.prefetch(itertools.chain((("stamp", use) for use in self.stamps), *asked))
+        here.prefetch(itertools.chain(*asked))
         programs = ProgramFolders(self.shelf, here)
         records: list[tuple[bytes, Stored]] = []
         shared: dict[frozenset[Use], bytes] = {}
@@ -247,11 +289,18 @@ class Entries:
             report = given or _NO_REPORT
             for name in self._outputs_among(report.written, here):
                 self._outputs.add(name)
+                self._shared_records.clear()
                 records.append((_output_key(name), (b"output", ())))
-            paths = {*map(here.normal, (*context.paths, *self._keys.context.paths))}
+            paths = {*map(here.normal, context.paths)}
             folders = {(TREE, name) for name in report.folders}
             trees = {use for use in (*stamps, *self._trees, *folders) if use[0] == TREE}
-            dropped = frozenset(u for u in trees if check.is_explained(u[1], report, paths))
+            dropped = frozenset(
+                (role, name)
+                for role, name in trees
+                if check.is_explained(
+                    name, report, is_path=name in paths or name in self._paths
+                )
+            )
             try:
                 self._keys.versions.check(report.other_versions)
                 uses = check.checked(report, stamps, dropped)
@@ -260,8 +309,14 @@ class Entries:
                 for name, files in report.program_folders:
                     uses[TREE, name] = programs.state_of(files, report.written)
                 if dropped not in shared:
-                    data = self._shared_record(check, dropped, is_writing=bool(report.written))
-                    shared[dropped] = auxiliary_key(data)
+                    is_writing = bool(report.written)
+                    shared[dropped], data = self._shared_records.get(
+                        (dropped, is_writing),
+                        functools.partial(
+                            self._shared_record, check, dropped, is_writing=is_writing
+                        ),
+                        is_remote=here.is_remote,
+                    )
                     if self.shelf.find([shared[dropped]]) == [None]:
                         records.append((shared[dropped], (data, ())))
             except CannotCache as error:
@@ -272,6 +327,10 @@ class Entries:
         records += programs.marks.items()
         if records:
             self.shelf.add(records, self._name, self._keys.parts)
+
+    @functools.cached_property
+    def _paths(self) -> set[str]:
+        return {*map(self.look().normal, self._keys.context.paths)}
 
     @functools.cached_property
     def _trees(self) -> list[Use]:
@@ -296,8 +355,10 @@ class Entries:
 
     def _shared_record(
         self, check: _ReportCheck, dropped: Collection[Use], *, is_writing: bool
-    ) -> bytes:
+    ) -> tuple[bytes, bytes]:
+        """Return the key and data of a record with the states of what the function names."""
         uses = {}
+        check.here.prefetch(("stamp", use) for use in self.stamps)
         files = tuple(name for role, name in self.stamps if role == CONTENT)
         are_small = not files or check.here.ask("are_small", files)
         check.here.prefetch(("state", (CONTENT, name)) for name in files if are_small)
@@ -310,7 +371,8 @@ class Entries:
                 uses[use] = (stamp, b"")  # another task may soon report it as its output
             else:
                 raise CannotCache(f"{text_of_use(use)} changed while they ran")
-        return marshal.dumps(dict(sorted(uses.items())), 2)
+        data = marshal.dumps(dict(sorted(uses.items())), 2)
+        return auxiliary_key(data), data
 
 
 class _ReportCheck:
@@ -352,18 +414,18 @@ class _ReportCheck:
             )
         return state
 
-    def is_explained(self, tree: str, report: Report, paths: Collection[str]) -> bool:
+    def is_explained(self, tree: str, report: Report, *, is_path: bool) -> bool:
         """Return whether the cache may track single files instead of the folder `tree`.
 
         If a call names a folder, a change anywhere in it normally outdates the result. That is
         needless if `report` shows which files the task has used there.
 
-        Files that the task has only read are not enough if it was given the folder as a `Path`,
-        which `paths` lists. A `Path` is meant as a place of files, whereas a string may name a
-        folder by chance.
+        Files that the task has only read are not enough if it was given the folder as a `Path`
+        (`is_path`). That is meant as a place of files, whereas a string may name a folder by
+        chance.
         """
         names = [*report.written]
-        if not (report.is_opaque or tree in paths):
+        if not (report.is_opaque or is_path):
             names += (name for role, name in report.uses if role == CONTENT)
         root = self.here.absolute(tree)
         if any(self.here.absolute(k) == root for k, _ in report.program_folders):

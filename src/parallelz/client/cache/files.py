@@ -4,12 +4,51 @@ from __future__ import annotations
 
 import ntpath
 import posixpath
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
+from parallelz.errors import CannotCache
 from parallelz.serialize.fingerprints.questions import Answers, Directories, Question
-from parallelz.serialize.fingerprints.uses import CODE, MISSING, State, Use, normal
+from parallelz.serialize.fingerprints.uses import CODE, MISSING, TREE, State, Use, normal
+from parallelz.structures.lru import LRU
+
+T = TypeVar("T")
+
+CHECKS_SHARE = 0.05  # of the time, at most, for repeating a check
+RECENT_COUNT_MAX = 64
+
+
+class RecentAnswers:
+    """Keeps the answer of each check for so long that repeating it takes `CHECKS_SHARE`.
+
+    A lazy map would otherwise list a whole folder for each of its items. For one small file,
+    that time is about a millisecond.
+    """
+
+    def __init__(self) -> None:
+        self._kept: LRU[Hashable, tuple[float, Any, str]] = LRU(RECENT_COUNT_MAX)
+
+    def get(self, question: Hashable, check: Callable[[], T], *, is_remote: bool) -> T:
+        """Call `check` if that is due. Return its last answer, or raise its CannotCache."""
+        end_s, answer, refusal = self._kept.get(question, (0.0, None, ""))
+        if time.monotonic() >= end_s:
+            # Processor time, so that a busy computer does not delay the notice of a change.
+            clock = time.monotonic if is_remote else time.thread_time
+            began_s = clock()
+            try:
+                answer, refusal = check(), ""
+            except CannotCache as error:
+                refusal = str(error)
+            end_s = time.monotonic() + (clock() - began_s) / CHECKS_SHARE
+            self._kept.put(question, (end_s, answer, refusal))
+        if refusal:
+            raise CannotCache(refusal)
+        return cast("T", answer)
+
+    def clear(self) -> None:
+        self._kept = LRU(RECENT_COUNT_MAX)
 
 
 class Files:
@@ -25,6 +64,8 @@ class Files:
         The `os.path` of their host, which may run another system than this one.
     code_states
         Those of `CallKeys`, which answer for uses of code.
+    of_folders
+        What other instances have just found out about whole folders.
     """
 
     def __init__(
@@ -38,6 +79,7 @@ class Files:
         self.paths = posixpath if self.sep == posixpath.sep else ntpath
         self.is_remote = is_remote
         self.code_states: Mapping[str, bytes] = {}
+        self.of_folders = RecentAnswers()
         self._answer = answer
         self._known: dict[Question, Any] = {}
 
@@ -60,6 +102,14 @@ class Files:
             self._known[question] = self._answer([question])[0]
         return self._known[question]
 
+    def _ask_on(self, method: str, use: Use, *args: object) -> Any:  # noqa: ANN401
+        question = (method, use, *args)
+        if use[0] != TREE or question in self._known:
+            return self.ask(*question)
+        return self.of_folders.get(
+            question, lambda: self.ask(*question), is_remote=self.is_remote
+        )
+
     def prefetch(self, questions: Iterable[Question]) -> None:
         """Get the answers to many questions about remote files at once, to save round trips.
 
@@ -76,7 +126,7 @@ class Files:
         For a file's content, it consists of the inode, size and times. The cache compares the
         stamps from before and after a task, to notice an input that changed while the task ran.
         """
-        return cast("bytes", self.ask("stamp", use))
+        return cast("bytes", self._ask_on("stamp", use))
 
     def state(self, use: Use) -> State:
         """Return the present state of a task's input, such as a file or code.
@@ -86,13 +136,13 @@ class Files:
         """
         if use[0] == CODE:
             return self.code_states.get(use[1], MISSING), b""
-        return cast("State", self.ask("state", use))
+        return cast("State", self._ask_on("state", use))
 
     def has(self, use: Use, state: State) -> bool:
         """Return whether a task's input, such as a file, still has a state recorded earlier."""
         if use[0] == CODE:
             return state == self.state(use)
-        return bool(self.ask("has", use, state))
+        return bool(self._ask_on("has", use, state))
 
     def exists(self, name: str) -> bool:
         return bool(self.ask("exists", name))

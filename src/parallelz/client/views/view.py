@@ -103,6 +103,7 @@ if TYPE_CHECKING:
     from parallelz.client.actors.handle import Actor
     from parallelz.client.actors.stream import Stream
     from parallelz.client.cache.calls import CacheChoice, CachedCalls
+    from parallelz.client.cache.lookup import Lookup
     from parallelz.client.executors.executor import ViewExecutor
     from parallelz.client.maps.imap import LazyMapIterator, MaxOutstanding
     from parallelz.store.result_cache import Cache
@@ -152,6 +153,7 @@ class View(ABC):
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _streams: Streams | None = None
     _cache: Cache | None = None
+    _lookup: Lookup | None = None  # begun for its only map, before the engines started
     _pool_steps: Initializers | None = None
     _mode = DEFAULT_MODE  # of its maps
     _history_start = 0  # how many tasks the program has removed from `history`
@@ -255,7 +257,7 @@ class View(ABC):
 
     @cache.setter
     def cache(self, value: CacheChoice | None) -> None:
-        from parallelz.client.cache.calls import cache_of
+        from parallelz.store.result_cache import cache_of
 
         self._cache = cache_of(value)
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from typing import NoReturn
 
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.cluster.for_pools import runs_this_python_in_jobs
 from parallelz.options.map_mode import LOOP_MODE
 from parallelz.parallel_map.cluster.lost_forks import LostForks
 from parallelz.parallel_map.cluster.providers.forked_cluster import forked_workers
@@ -23,10 +21,6 @@ from parallelz.pool.forks import may_fork
 from parallelz.pool.own_cluster import OwnCluster
 
 HOST_RETRIES = 3  # for the items of a cached map, which its next run would repeat anyway
-
-
-class CacheMiss(Exception):
-    """Raised if a map that is tried without engines needs a result that is not in the cache."""
 
 
 class ClusterChoice:
@@ -49,29 +43,6 @@ class ClusterChoice:
             work_s = time.monotonic() - ready_s
         if self._destination.block is None:
             start_notice.note_map(time.monotonic() - began_s, work_s)
-
-    def may_spare_jobs(self) -> bool:
-        """Return whether to look for all results in the cache before submitting batch jobs."""
-        if (
-            self._destination.block
-            or self._destination.is_local
-            or not self._destination.call.flags.get("cache")
-        ):
-            return False
-        with OwnCluster(self._destination.options) as own:
-            return runs_this_python_in_jobs(own.cluster)
-
-    @contextmanager
-    def no_workers(self) -> Iterator[Workers]:
-        """Yield a view that finds cached results, and raises `CacheMiss` for any other.
-
-        Its cluster has a controller, but no engines.
-        """
-        with OwnCluster({}) as own:
-            own.start(has_engines=False)
-            with own.connected() as client:
-                client.connection.definitions.versions.expects_others = lambda: False
-                yield Workers(self._with_options(_CacheOnlyView(client, None)))
 
     def _with_options(self, view: LoadBalancedView) -> LoadBalancedView:
         view = view.with_flags(**self._destination.call.given_flags)
@@ -116,11 +87,3 @@ class ClusterChoice:
         ):
             return Workers(view, block.grace_s)
         return Workers(view.with_flags(max_running=n), block.grace_s)
-
-
-class _CacheOnlyView(LoadBalancedView):
-    def _submitter(self) -> Callable[..., NoReturn]:
-        def submit(*_: object) -> NoReturn:
-            raise CacheMiss
-
-        return submit

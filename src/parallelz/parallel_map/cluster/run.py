@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, suppress
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
-from parallelz.client.results.failure_table import add_item_note
 from parallelz.errors import EngineError, is_parallelz_error
-from parallelz.parallel_map.cluster.choice import CacheMiss, ClusterChoice
-from parallelz.parallel_map.cluster.ending import end_map
-from parallelz.parallel_map.cluster.workers import Workers
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults
-from parallelz.parallel_map.map_call import MapCall
 from parallelz.serialize.mutable_members import of_classes
+
+if TYPE_CHECKING:
+    from parallelz.client.cache.lookup import Lookup
 
 __tracebackhide__ = is_parallelz_error
 
@@ -21,21 +18,27 @@ __tracebackhide__ = is_parallelz_error
 def run(destination: Destination, results: MapResults) -> None:
     """Run a map on a cluster, and store its results in `results`, even if it stops early.
 
-    Before it submits batch jobs for a cached map, it tries whether the cache has all results.
+    A map that the cache has whole neither starts nor imports one.
     """
-    choice = ClusterChoice(destination)
-    if choice.may_spare_jobs():
-        with suppress(CacheMiss):
-            _run_on(choice.no_workers(), destination.call, results)
-            return
-    _run_on(choice.workers(), destination.call, results)
-    choice.lost_forks.explain(results.values)
+    lookup = None
+    if destination.call.flags.get("cache"):
+        from parallelz.parallel_map.cluster.whole_hit import try_cache
+
+        lookup = try_cache(destination, results)
+    if not results.values:
+        _run_on_workers(destination, results, lookup)
 
 
-def _run_on(
-    provider: AbstractContextManager[Workers], call: MapCall, results: MapResults
+def _run_on_workers(
+    destination: Destination, results: MapResults, lookup: Lookup | None
 ) -> None:
-    with provider as workers:
+    from parallelz.client.results.failure_table import add_item_note
+    from parallelz.parallel_map.cluster.choice import ClusterChoice
+    from parallelz.parallel_map.cluster.ending import end_map
+
+    call, choice = destination.call, ClusterChoice(destination)
+    with choice.workers() as workers:
+        workers.view._lookup = lookup
         workers.check(call.f, call.sequences)
         result = workers.view.map_async(
             call.f,
@@ -66,3 +69,4 @@ def _run_on(
 
         sessions = (submission.session_id for submission, _ in result._places)
         results.cached = {number for number, each in enumerate(sessions) if each == CACHED}
+    choice.lost_forks.explain(results.values)

@@ -80,7 +80,7 @@ class ModuleChanges:
         direct_code: SentCode,
         linter: Linter,
     ) -> None:
-        self._function, self._sequences, self._linter = function, sequences, linter
+        self._function, self._sequences, self.linter = function, sequences, linter
         self._on_engines = EngineWrites(direct_code)
         sources = user_modules.current().sources
         current = snapshots.current()
@@ -109,7 +109,7 @@ class ModuleChanges:
             for text in self._warnings_for(self._tasks):
                 warn_user(text, CorrectnessWarning)
             if self._missing:
-                self._linter.watch_calls(self._check_calls)
+                self.linter.watch_calls(self._check_calls)
         return with_patch(definition, self._patch, self._parts)
 
     def for_cache(self) -> list[Change]:

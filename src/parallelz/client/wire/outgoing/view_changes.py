@@ -93,7 +93,7 @@ class ViewChanges(ModuleChanges):
         patched = super().added_to(definition)
         if is_first and self._is_quick:
             known = {change.label for change in self._changes} - self._left_behind
-            self._linter.check_other_changes(self._function, definition, known)
+            self.linter.check_other_changes(self._function, definition, known)
         return patched
 
     @cached_property

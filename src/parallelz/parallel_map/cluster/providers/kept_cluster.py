@@ -26,6 +26,7 @@ from parallelz.errors import EngineError, ParallelzError, RemoteError
 from parallelz.ipython_shell import is_interactive
 from parallelz.launch.local.engines import LocalProcess
 from parallelz.parallel_map.cluster.workers import Workers, serving
+from parallelz.parallel_map.destination_options import PLAIN_OPTIONS
 from parallelz.pool.own_cluster import OwnCluster
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
@@ -48,14 +49,6 @@ _LOCKS_DIRECTORY = not IS_POSIX
 """Whether the system forbids removing a directory that is a process's working directory.
 
 If so, idle engines wait in the profile's directory, and enter the program's only for a map.
-"""
-
-_PLAIN_OPTIONS = frozenset(
-    ["n", "engines", "threads", "memory_limit", "hwm", "breakpoint_wait", "engine_timeout"]
-)
-"""The cluster options with which a cluster may be kept.
-
-With others, idle engines might run the user's code too early, hold GPUs, or keep a history.
 """
 
 
@@ -96,7 +89,7 @@ class _Keeper:
         such map of a script on. Each call counts as one map.
         """
         has_mapped, self._has_mapped = self._has_mapped, True
-        if _is_worker() or not _PLAIN_OPTIONS.issuperset(options):
+        if _is_worker() or not PLAIN_OPTIONS.issuperset(options):
             return False
         paths = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
         if _LOCKS_DIRECTORY and not all(map(os.path.isabs, paths)):

@@ -1,0 +1,270 @@
+"""Finds the cached results of a function's calls, without engines or a connection."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from parallelz.client.cache.engines import Engines, check_engines
+from parallelz.client.cache.entries import Entries, FormerEntries, Located, read_located
+from parallelz.client.cache.messages import MissReasons, refusal_for
+from parallelz.client.cache.reading_notice import ReadingNotice
+from parallelz.client.maps.seeds import Streams
+from parallelz.client.wire.outgoing.arguments import pickling
+from parallelz.errors import CannotCache
+from parallelz.ids import digest_of
+from parallelz.serialize.fingerprints.calls import DIGEST_START, CallKeys, Context, add_digests
+from parallelz.serialize.fingerprints.changed_modules import ChangeDigests
+from parallelz.serialize.fingerprints.engine_versions import EngineVersions
+from parallelz.serialize.fingerprints.surplus import may_be_same, surplus_in
+from parallelz.serialize.lazy_input.passive import are_in_memory
+from parallelz.serialize.module_state.reads import some_rows_of
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.store.log_files import Stored
+from parallelz.store.result_cache import Cache, name_of
+from parallelz.system.memory.gc_pause import collection_paused
+
+if TYPE_CHECKING:
+    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+
+GROUP_MAX = 1024
+"""Items that are looked up together, and submitted together."""
+
+EARLIER_COUNT_MAX = 3  # shelves of 0.6.0 to search; each has its own keys, which take time
+
+Keys = list[tuple[bytes, Context]]
+
+
+class _Hashed(NamedTuple):
+    """The keys of some calls: those of today, of 0.6.0, and of releases before 0.2.0."""
+
+    keys: Keys
+    earlier: list[Keys]
+    former: dict[int, bytes]  # by the place of the call
+
+
+class Lookup:
+    """Hashes a function with all that it depends on, and looks up the results of its calls.
+
+    Look up each call once and in order, because the n-th of several equal calls has its own
+    key.
+
+    Parameters
+    ----------
+    changes, sequences
+        What the program has changed in its modules, and the inputs of the map.
+    shares_data
+        Whether the map has ``copy=False``. Its tasks might change their data, so their results
+        have keys of their own, where other maps do not find them.
+
+    Attributes
+    ----------
+    objection
+        The first reason why a result is not stored, such as "data.csv changed while they ran".
+
+    Raises
+    ------
+    CannotCache
+        If a result could change without its key.
+    """
+
+    def __init__(
+        self,
+        cache: Cache,
+        function: object,
+        engines: Engines,
+        *,
+        streams: Streams | None,
+        changes: ModuleChanges | None,
+        sequences: Sequence[Any],
+        shares_data: bool,
+    ) -> None:
+        self._cache, self._function, self._streams = cache, function, streams
+        self.engines, self.changes, self._shares_data = engines, changes, shares_data
+        self.name = name = name_of(function)
+        self.objection = ""
+        self._ahead: deque[tuple[_Hashed, list[Located] | None]] = deque()
+        rows = some_rows_of(sequences) if changes and are_in_memory(sequences) else None
+        with refusal_for(name):
+            self.keys = self._keys_with(rows, {})
+            self.entries = self._entries_of(self.keys)
+            self._earlier: list[tuple[CallKeys, Entries]] = []
+            for surplus in itertools.islice(self._surplus_of_shelves(), EARLIER_COUNT_MAX):
+                keys = self._keys_with(rows, surplus)
+                if keys.digest != self.keys.digest and cache.shelf(name, keys.digest):
+                    self._earlier.append((keys, self._entries_of(keys)))
+            self.former: FormerEntries | None = None
+            if cache.has_shelves(name, other_than=DIGEST_START):
+                with contextlib.suppress(CannotCache):  # then that release has refused it
+                    keys = self._keys_with(rows, {}, is_former=True)
+                    if shelf := cache.shelf(name, keys.digest):
+                        self.former = FormerEntries(shelf, keys, self.entries)
+        is_known = bool(self.entries.shelf or self._earlier or self.former)
+        self.reasons = MissReasons(
+            cache, name, self.keys, self.entries.shelf, is_known=is_known
+        )
+
+    def _entries_of(self, keys: CallKeys) -> Entries:
+        return Entries(self._cache, self.name, keys, self._object, self.engines.files)
+
+    def _object(self, cause: str) -> None:
+        self.objection = self.objection or cause
+
+    def _keys_with(
+        self,
+        rows: Sequence[Sequence[object]] | None,
+        surplus: Mapping[str, bytes],
+        *,
+        is_former: bool = False,
+    ) -> CallKeys:
+        """Return the object that computes the cache keys for calls of this function.
+
+        `rows` has the arguments of some calls, if they are known.
+
+        To find the results of earlier releases, the keys must be computed as those did.
+        `surplus` adds digests that release 0.6.0 included and this one omits, such as the
+        version of parallelz. `is_former` selects the keys of releases before 0.2.0.
+        """
+        engines = self.engines
+        versions = EngineVersions(engines.versions, surplus)
+        more = engines.parts_of_initializers(versions)
+        if self._streams is not None:
+            more["the seed"] = digest_of([repr(self._streams.seed).encode()])
+        if self.changes is None:
+            changes = ChangeDigests((), bool, None, surplus)
+        else:
+            changes = ChangeDigests(
+                self.changes.for_cache(), self.changes.is_read, rows, surplus
+            )
+        make = functools.partial(
+            CallKeys,
+            self._function,
+            functools.partial(check_engines, engines.names),
+            more,
+            parts_for=changes.parts_for,
+            cwd=engines.files.cwd,
+            versions=versions,
+            is_former=is_former,
+            at_module=ReadingNotice(self.name).at_module,
+        )
+        with collection_paused():
+            keys, _ = pickling(None, make)
+        add_digests(keys.code_states, changes.states)
+        if keys.reads_environment and engines.sets_environment():
+            keys.reads_environment = False  # the initializer is in the key
+        return keys
+
+    def _surplus_of_shelves(self) -> Iterator[Mapping[str, bytes]]:
+        """Yield the extra digests under which release 0.6.0 may have cached this function.
+
+        That release put more into its keys, such as the version of parallelz. There is one
+        mapping for each stored version of the function that may differ from this one only in
+        that way.
+        """
+        keys, changes = self.keys, self.changes
+        if keys.versions.has_met_parallelz or (changes and changes.for_cache()):
+            stored = self._cache.other_states(self.name, keys.digest)
+            yield from (surplus_in(each) for each in stored if may_be_same(each, keys.parts))
+
+    def read_once(self, values: Mapping[int, object]) -> None:
+        """Declare unchanging objects that many calls share, by id, so each is hashed once."""
+        for keys in (self.keys, *(each for each, _ in self._earlier)):
+            keys.read_once(values)
+
+    def look_again(self, *, at_folders: bool) -> None:
+        """Forget the arrays and files of earlier calls; with `at_folders`, also folders."""
+        for keys, entries in [(self.keys, self.entries), *self._earlier]:
+            keys.look_again()
+            if at_folders:
+                entries.look_again()
+        if self.former is not None:
+            self.former.keys.look_again()
+
+    def find(
+        self, calls: Sequence[Call], outputs: Collection[str]
+    ) -> tuple[Keys, list[Stored | str]]:
+        """Return the key of each call, and what the cache has for each; see `Entries.find`.
+
+        `outputs` names the files that cached tasks have written.
+        """
+        hashed, located = self._ahead.popleft() if self._ahead else (self._hash(calls), None)
+        found = read_located(located or self._locate(hashed, outputs))
+        return _of_shared_data(hashed.keys) if self._shares_data else hashed.keys, found
+
+    def find_whole(self, calls: Iterator[Call]) -> list[Stored] | None:
+        """Return the results of all calls, or None as soon as one is missing.
+
+        To go on after that, call `Entries.stamp_again`, and give `find` the same calls from the
+        start, in groups of `GROUP_MAX`. None of them is hashed or read twice.
+        """
+        whole: list[Located] = []
+        with refusal_for(self.name), collection_paused():
+            while group := [*itertools.islice(calls, GROUP_MAX)]:
+                hashed = self._hash(group)
+                located = self._locate(hashed, ())
+                if str in map(type, located):
+                    self._ahead.append((hashed, None))  # its files must be checked again
+                    return None
+                self._ahead.append((hashed, located))
+                whole += located
+            found: list[Any] = read_located(whole)
+        return None if str in map(type, found) else found
+
+    def _hash(self, calls: Sequence[Call]) -> _Hashed:
+        def hash_all() -> _Hashed:
+            keys, former = [*map(self.keys.key_of, calls)], {}
+            if self.former is not None:
+                for place, call in enumerate(calls):
+                    with contextlib.suppress(CannotCache):  # then that release has refused it
+                        former[place], _ = self.former.keys.key_of(call)
+            return _Hashed(keys, [[*map(k.key_of, calls)] for k, _ in self._earlier], former)
+
+        return pickling(None, hash_all)[0]
+
+    def _locate(self, hashed: _Hashed, outputs: Collection[str]) -> list[Located]:
+        found = self.entries.locate(hashed.keys)
+        if self.former is not None:
+            for place, key in hashed.former.items():
+                found[place] = found[place] or self.former.find(
+                    key, hashed.keys[place][1], outputs
+                )
+        found = self._with_shared_data(self.entries, hashed.keys, found)
+        for keys, (_, entries) in zip(hashed.earlier, self._earlier, strict=True):
+            found = _merged(found, self._with_shared_data(entries, keys, entries.locate(keys)))
+            if self.entries.compared_for_program is None:
+                self.entries.compared_for_program = entries.compared_for_program
+        return found
+
+    def _with_shared_data(
+        self, entries: Entries, keys: Keys, found: list[Located]
+    ) -> list[Located]:
+        if not self._shares_data:
+            return found
+        return _merged(found, entries.locate(_of_shared_data(keys)))
+
+
+def calls_of(sequences: Sequence[Iterable[object]], streams: Streams | None) -> Iterator[Call]:
+    """Return the calls of a map. Call this before the function is hashed."""
+    rows: Iterable[tuple[object, ...]] = zip(*sequences, strict=False)
+    if not all(type(each) in (list, tuple, range) for each in sequences):
+        with collection_paused():
+            rows = [*rows]  # now, because a generator may change the function's variables
+    calls: Iterator[Call] = ((PLAIN, args, {}) for args in rows)
+    return calls if streams is None else map(streams.seeded, calls, streams.indices)
+
+
+def _of_shared_data(keys: Keys) -> Keys:
+    return [(digest_of([key, b"copy=False"]), context) for key, context in keys]
+
+
+def _merged(first: list[Located], second: list[Located]) -> list[Located]:
+    """Merge two cache lookups of the same calls, and prefer a stored result for each call.
+
+    An entry that is a string means a miss, and says what has changed, if that is known.
+    """
+    pairs = zip(first, second, strict=True)
+    return [other or each if isinstance(each, str) else each for each, other in pairs]
