@@ -1,4 +1,4 @@
-"""``python -m benchmarks.chart``: draws the README's chart from the result files."""
+"""``python -m benchmarks.chart``: draws the README's chart from ``results/whole.json``."""
 
 from __future__ import annotations
 
@@ -6,26 +6,17 @@ import json
 from pathlib import Path
 from typing import Any
 
-from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from benchmarks.again import median
+from benchmarks.whole import Cell
 
 RESULTS_DIR = Path(__file__).with_name("results")
 PICTURE = Path(__file__).parents[1] / "docs" / "speed.png"
 
 SYSTEMS = {  # with name and colour
     "map": ("parallelz.map", "#0072b2"),
-    "joblib": ("joblib.Parallel", "#e69f00"),
     "multiprocessing": ("multiprocessing, forked", "#999999"),
-    "dask": ("dask", "#cc79a7"),
-}
-WAYS = {  # to map over a graph, with name and colour
-    "loop": ("plain loop", "#444444"),
-    "map": ("map", SYSTEMS["map"][1]),
-    "map, copy=False": ("map, copy=False", SYSTEMS["map"][1]),
-    "joblib": ("joblib", SYSTEMS["joblib"][1]),
-    "multiprocessing": ("multiprocessing", SYSTEMS["multiprocessing"][1]),
+    "joblib": ("joblib.Parallel", "#e69f00"),
 }
 SCRIPTS = {
     "fits": "8,000 curve fits",
@@ -34,108 +25,47 @@ SCRIPTS = {
     "imports": "scikit-learn, 16 workers\n(tasks mostly sleep)",
     "uneven": "48 workers\n(tasks only sleep)",
 }
-CELLS = {
-    "plain": "plain Python",
-    "forests": "scikit-learn",
-    "polars": "polars and scipy",
-    "eight workers": "pandas, 8 workers\n(tasks mostly sleep)",
-}
-LOOPS = {
-    "evolution": "an optimiser,\n50 maps",
-    "ensemble": "a sampler,\n101 maps",
-    "bootstrap": "a bootstrap,\n50 maps",
-}
-LOOP_SYSTEMS = {  # with name and colour
-    "map": SYSTEMS["map"],
-    "joblib": SYSTEMS["joblib"],
-    "new Pool": ("multiprocessing, a Pool for each map", SYSTEMS["multiprocessing"][1]),
-    "kept Pool": ("multiprocessing, one Pool", "#cccccc"),
-    "loop": WAYS["loop"],
-}
+BAR_HEIGHT = 0.27  # the scripts are 1 apart
 
-Bars = dict[str, dict[str, float | str]]
-"""By job and system: the seconds, or why there are none."""
+
+def _entry(name: str) -> dict[str, Any]:
+    return json.loads((RESULTS_DIR / f"{name}.json").read_text())
 
 
 def recorded(name: str) -> dict[str, Any]:
-    return json.loads((RESULTS_DIR / f"{name}.json").read_text())["figures"]
+    return _entry(name)["figures"]
 
 
-def _whole_scripts() -> Bars:
-    rows = recorded("whole")
-    return {
-        title: {
-            system: rows[job][system]["failure"]
-            or median(rows[job][system]["samples"], "time_s")
-            for system in SYSTEMS
-        }
-        for job, title in SCRIPTS.items()
-    }
-
-
-def _repeated_cells() -> Bars:
-    rows = recorded("again")["notebook"]
-    return {
-        title: {system: median(rows[job][system], "further") for system in ("map", "joblib")}
-        for job, title in CELLS.items()
-    }
-
-
-def _maps_in_loops() -> Bars:
-    rows = recorded("loops")
-    return {
-        title: {system: median(rows[job][system], "time_s") for system in LOOP_SYSTEMS}
-        for job, title in LOOPS.items()
-    }
-
-
-def _draw(axes: Axes, title: str, bars: Bars, digits: int) -> None:
-    systems = [*next(iter(bars.values()))]
-    height = min(0.2, 0.85 / len(systems))
-    for number, system in enumerate(systems):
-        cells = [row[system] for row in bars.values()]
-        offset = (number - (len(systems) - 1) / 2) * height
-        name, colour = (SYSTEMS | LOOP_SYSTEMS)[system]
-        drawn = axes.barh(
-            [place + offset for place in range(len(cells))],
-            [0 if isinstance(cell, str) else cell for cell in cells],
-            height,
-            color=colour,
-            label=name,
-        )
-        texts = [f"{name}: {k}" if isinstance(k, str) else f"{k:.{digits}f}" for k in cells]
-        axes.bar_label(drawn, texts, padding=3, fontsize=8)
-    axes.set_yticks(range(len(bars)), bars)
-    _finish(axes, title)
-
-
-def _finish(axes: Axes, title: str) -> None:
-    axes.invert_yaxis()
-    axes.margins(x=0.12)
-    axes.set(title=title, xlabel="seconds on two cores; shorter is better")
-    axes.spines[["top", "right"]].set_visible(False)
-
-
-def _draw_graph_job(axes: Axes) -> None:
-    row = recorded("arguments")["graph"]
-    names, colours = zip(*WAYS.values(), strict=True)
-    times_s = [median(row[way]["samples"], "call_s") for way in WAYS]
-    axes.bar_label(axes.barh(names, times_s, color=colours), fmt="%.1f", padding=3, fontsize=8)
-    _finish(axes, "A graph in a partial")
+def caption() -> str:
+    """Return the label of the axis, which says how the figures were measured."""
+    entry = _entry("whole")
+    count = max(len(row["map"]["samples"]) for row in entry["figures"].values())
+    rounds = "single runs" if count == 1 else f"medians of {count} runs"
+    cores = entry["machine"]["cores"]
+    return f"seconds on {cores} cores; {rounds} with parallelz {entry['version']}"
 
 
 def main() -> None:
-    figure = Figure(figsize=(10, 8.8), layout="constrained")
-    panels = figure.subplot_mosaic("AB;AC;DD", width_ratios=(3, 2), height_ratios=(2, 1, 2))
-    _draw(panels["D"], "Short maps in a loop", _maps_in_loops(), digits=1)
-    panels["D"].margins(x=0.6)  # room for the legend
-    panels["D"].legend(loc="upper right", fontsize=8, frameon=False)
-    left, right = panels["A"], panels["B"]
-    _draw_graph_job(panels["C"])
-    _draw(left, "A whole script, from start to exit", _whole_scripts(), digits=1)
-    _draw(right, "A notebook's cell, run again", _repeated_cells(), digits=2)
-    handles, names = left.get_legend_handles_labels()
-    figure.legend(handles, names, loc="outside upper center", ncols=len(names), frameon=False)
+    rows = recorded("whole")
+    figure = Figure(figsize=(8, 4.6), layout="constrained")
+    axes = figure.subplots()
+    for number, (system, (name, colour)) in enumerate(SYSTEMS.items()):
+        cells = [Cell(**rows[job][system]) for job in SCRIPTS]
+        offset = (number - (len(SYSTEMS) - 1) / 2) * BAR_HEIGHT
+        places = [place + offset for place in range(len(cells))]
+        times_s = [0 if cell.failure else cell.median("time_s") for cell in cells]
+        bars = axes.barh(places, times_s, BAR_HEIGHT, color=colour, label=name)
+        texts = [
+            f"{name}: {cell.failure}" if cell.failure else f"{time_s:.1f}"
+            for cell, time_s in zip(cells, times_s, strict=True)
+        ]
+        axes.bar_label(bars, texts, padding=3, fontsize=8)
+    axes.set_yticks(range(len(SCRIPTS)), SCRIPTS.values())
+    axes.invert_yaxis()
+    axes.margins(x=0.08)
+    axes.set(title="A whole script, from start to exit; shorter is better", xlabel=caption())
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(loc="center right", frameon=False)
     figure.savefig(PICTURE, dpi=110)
 
 

@@ -1,5 +1,6 @@
 """The chart and the tables behind it show what the result files contain."""
 
+import pytest
 from benchmarks import again, chart, loops, whole
 
 PAGE = (chart.RESULTS_DIR.parent / "README.md").read_text("utf-8")
@@ -25,6 +26,10 @@ def test_the_page_has_the_recorded_times_of_maps_in_loops():
 
 def test_the_chart_leaves_out_no_job():
     assert chart.SCRIPTS.keys() == whole.JOBS.keys()
-    assert chart.CELLS.keys() == again.JOBS.keys()
-    assert chart.LOOPS.keys() == loops.JOBS.keys()
-    assert chart.LOOP_SYSTEMS.keys() == loops.SYSTEMS.keys()
+
+
+@pytest.mark.slow
+def test_the_chart_can_be_drawn(monkeypatch, tmp_path):
+    monkeypatch.setattr(chart, "PICTURE", tmp_path / "speed.png")
+    chart.main()
+    assert chart.PICTURE.read_bytes().startswith(b"\x89PNG")

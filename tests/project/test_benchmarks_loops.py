@@ -1,6 +1,4 @@
-"""The benchmark of maps in a loop compares results, and the chart can draw its file."""
-
-import shutil
+"""The benchmark of maps in a loop compares results, and records its figures."""
 
 import pytest
 from benchmarks import chart, loops, parts
@@ -14,20 +12,15 @@ def main(run):
 @pytest.mark.process
 @pytest.mark.linux(reason="its pools are forked")
 @pytest.mark.slow
-def test_all_systems_run_and_reach_the_chart(monkeypatch, tmp_path, capsys):
+def test_all_systems_run_and_are_recorded(monkeypatch, tmp_path, capsys):
     pytest.importorskip("joblib")
-    results = shutil.copytree(chart.RESULTS_DIR, tmp_path / "results")
-    monkeypatch.setattr(parts, "RESULTS_DIR", results)
-    monkeypatch.setattr(chart, "RESULTS_DIR", results)
-    monkeypatch.setattr(chart, "PICTURE", tmp_path / "speed.png")
-    monkeypatch.setattr(chart, "LOOPS", {"tiny": "two maps"})
+    monkeypatch.setattr(parts, "RESULTS_DIR", tmp_path)
+    monkeypatch.setattr(chart, "RESULTS_DIR", tmp_path)
     monkeypatch.setattr(loops, "JOBS", {"tiny": TINY})
     assert loops.main(["--rounds", "1", "--json"]) == 0
     rows = chart.recorded("loops")
     assert rows["tiny"].keys() == loops.SYSTEMS.keys()
     assert loops.render(rows) in capsys.readouterr().out
-    chart.main()
-    assert chart.PICTURE.read_bytes().startswith(b"\x89PNG")
 
 
 def test_a_system_with_another_result_gets_no_figure(monkeypatch):
