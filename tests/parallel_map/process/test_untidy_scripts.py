@@ -9,6 +9,7 @@ import json
 import os
 import random
 import re
+import signal
 import subprocess
 import sys
 import textwrap
@@ -43,6 +44,32 @@ PARTS = {
         sys.stdout = Tee()
         """,
         "0",
+    ),
+    "codec": (
+        """
+        import codecs, logging
+        sys.stderr = codecs.getwriter("utf-8")(sys.stderr.detach())
+        console = logging.Logger("console")
+        console.addHandler(logging.StreamHandler())
+        """,
+        "console.error('console note %d', k)",
+    ),
+    "lock": (
+        """
+        print_lock = threading.Lock()
+        def say(k):
+            print(f"saying {k}")
+        def say_alone(k):
+            with print_lock:
+                say(k)
+        if KIND == "new":  # a lock cannot be sent
+            say_alone = say
+        """,
+        "say_alone(k)",
+    ),
+    "name of a stream": (
+        "out = sys.__stdout__",
+        "KIND == 'new' or out.name == '<stdout>'",
     ),
     "rotating log": (
         """
@@ -188,6 +215,19 @@ def interrupted():
     except KeyboardInterrupt as error:
         return error.results
 
+def terminated():
+    def train(_):
+        stops = []
+        signal.signal(signal.SIGTERM, lambda *_: stops.append(True))
+        os.kill(PID, signal.SIGTERM)
+        while not stops:
+            time.sleep(0.01)
+        time.sleep(0.2)  # for the script to die
+        print("saving", "x" * 100_000)
+        open("checkpoint", "w").close()
+        os._exit(1)
+    each(train, [0])
+
 def nested():
     def row(k):
         return each(lambda j: print("cell", k, j) or k * j, range(2), n=1, progress=False)
@@ -218,6 +258,10 @@ for program in [plain, printing, warning, failing, crashing, interrupted, nested
     results[program.__name__] = program()
 with open("results.json", "w") as file:
     json.dump(results, file)
+if KIND in ("bare", "cluster"):
+    for stream in (sys.__stdout__, getattr(sys.stdout, "copy", sys.stdout)):
+        stream.flush()
+    terminated()
 """
 
 
@@ -262,7 +306,12 @@ def run(parts, kind, directory, *, has_slow_reader):
         finally:
             script.kill()
     errors = (directory / "stderr").read_text()
-    assert script.returncode == 0, errors
+    is_terminated = kind in ("bare", "cluster")
+    assert script.returncode == -signal.SIGTERM * is_terminated, errors
+    give_up_s = time.monotonic() + 30
+    while is_terminated and not (directory / "checkpoint").exists():
+        assert time.monotonic() < give_up_s, "the task has not saved its checkpoint"
+        time.sleep(0.05)
     assert "Traceback" not in errors
 
     def lines_in(pattern):
@@ -275,7 +324,7 @@ def run(parts, kind, directory, *, has_slow_reader):
         "stdout": lines_in("stdout"),
         "copy": lines_in("copy.txt"),
         "log": lines_in("run.log*"),
-        "notes": sorted(re.findall(r"(?:shell )?note \d", errors)),
+        "notes": sorted(re.findall(r"(?:shell |console )?note \d", errors)),
         "warnings": sorted(re.findall(r"\w+Warning: .*", errors)),
     }
 
