@@ -110,15 +110,35 @@ def _assert_page_shows(page: str, output: str) -> None:
     assert doctest.OutputChecker().check_output(shown, output, OPTIONS), output
 
 
-def test_the_first_example_gives_the_same_numbers_twice(tmp_path: Path) -> None:
+STARS = """
+stars = [*range(412), "Vega", *range(87)]
+def fit(star):
+    if star == "Vega" and is_dark:
+        raise ValueError("no light curve")
+    return repr(star)
+"""
+
+
+def test_the_first_example_gives_the_list_of_its_loop(tmp_path: Path) -> None:
     example, *_ = _python_blocks((ROOT / "README.md").read_text("utf-8"))
     assert example.strip() in (ROOT / "docs" / "index.md").read_text("utf-8")
-    given = "import random\nstars = range(3)\nfit = lambda k, **_: k + random.random()\n"
-    seeded, constant = example.strip().rsplit("\n", 1)
-    script = f"{given}{seeded}\nprint([int(each) for each in fits], fits)\n{constant}"
-    first = _output_of(script, tmp_path)
-    assert first.startswith("[0, 1, 2] ")
-    assert _output_of(script, tmp_path).endswith(first)
+    loop, parallel = example.strip().rsplit("\n", 1)
+    script = f"is_dark = False{STARS}{loop}\nbefore = fits\n{parallel}\nprint(fits == before)"
+    assert _output_of(script, tmp_path) == "True\n"
+
+
+def test_the_first_example_fails_as_the_readme_shows(tmp_path: Path) -> None:
+    page = (ROOT / "README.md").read_text("utf-8")
+    shown = page.partition("```text\n")[2].partition("```")[0]
+    assert shown in (ROOT / "docs" / "index.md").read_text("utf-8")
+    parallel = _python_blocks(page)[0].strip().rpartition("\n")[2]
+    (tmp_path / "stars.py").write_text(f"import parallelz\nis_dark = True{STARS}{parallel}")
+    run = subprocess.run(
+        [sys.executable, "stars.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    _, _, error = shown.partition("\n")  # only a terminal shows the bar
+    error = re.sub(r"\d+ results", "... results", error)  # their number varies
+    assert doctest.OutputChecker().check_output(error, run.stderr, OPTIONS), run.stderr
 
 
 def test_the_second_example_prints_what_its_comment_says(tmp_path: Path) -> None:
