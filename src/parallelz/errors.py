@@ -560,6 +560,8 @@ def exception_state(
                 value = getattr(error, name, None)
                 if value is not None:
                     attributes[name] = value
+    if isinstance(error, AttributeError):
+        attributes.pop("obj", None)  # as in pickle, because it may be a whole table or model
     attributes.update(vars(error))
     if not issubclass(original, RemoteError):
         for name in _RESERVED if as_class is not None else ("__notes__",):

@@ -13,7 +13,7 @@ import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from concurrent.futures import Future
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import (
     TYPE_CHECKING,
@@ -28,6 +28,7 @@ from typing import (
 
 from parallelz import settings
 from parallelz.client import engines, tasks
+from parallelz.client.all_engines import wait_for_all
 from parallelz.client.engines import SomeTargets, Targets
 from parallelz.client.error_hooks import give_hints
 from parallelz.client.initializers import add_initializer, check_initializer, with_initializer
@@ -497,7 +498,7 @@ class Client:
     @overload
     def wait_for_engines(
         self,
-        n: int = 1,
+        n: int | None = None,
         timeout: float | None = None,
         *,
         block: Literal[True] = True,
@@ -508,7 +509,7 @@ class Client:
     @overload
     def wait_for_engines(
         self,
-        n: int = 1,
+        n: int | None = None,
         timeout: float | None = None,
         *,
         block: Literal[False],
@@ -518,14 +519,14 @@ class Client:
 
     def wait_for_engines(
         self,
-        n: int = 1,
+        n: int | None = None,
         timeout: float | None = None,
         *,
         block: bool = True,
         interactive: bool | None = None,
         widget: object = None,
     ) -> Future[None] | None:
-        """Wait until the cluster has at least `n` engines.
+        """Wait until the cluster has all its engines, or at least `n`.
 
         >>> rc.wait_for_engines(2, timeout=60)
         >>> rc.ids
@@ -536,7 +537,11 @@ class Client:
         Parameters
         ----------
         n
-            The number of engines to wait for, including those that have joined already.
+            The number of engines to wait for, including those that have joined already. By
+            default, this waits for all engines that the client's `cluster` has started. If only
+            some of them can come, it warns you and returns. It does so, too, if no job is
+            queued and no further engine joins within the cluster's ``engine_timeout``. With an
+            adaptive cluster, or without a `cluster`, the default is 1.
         timeout
             This waits for at most so many seconds. None or a negative number means no limit.
         block
@@ -557,9 +562,14 @@ class Client:
         """
         self.connection.check_open()
         timeout_s = limit_of(timeout)
+        if n is None and (control := getattr(self.cluster, "_control", None)) is not None:
+            wait = partial(wait_for_all, self.connection, control, timeout_s)
+        else:
+            count = 1 if n is None else n
+            wait = partial(engines.wait_until_there, self.connection, count, timeout_s)
         if not block:
-            return engines.future_of_arrival(self.connection, n, timeout_s)
-        engines.wait_until_there(self.connection, n, timeout_s, interactive=interactive)
+            return engines.future_of_arrival(partial(wait, interactive=False))
+        wait(interactive=interactive)
         return None
 
     def queue_status(

@@ -201,28 +201,35 @@ def present_or_past(
 
 
 def wait_until_there(
-    connection: Connection, n: int, timeout_s: float | None, *, interactive: bool | None
+    connection: Connection,
+    n: int,
+    timeout_s: float | None,
+    *,
+    interactive: bool | None,
+    check: Callable[[], None] = lambda: None,
 ) -> None:
     """Wait until there are `n` engines; raise TimeoutError after `timeout_s`.
 
     `interactive` says whether to show a progress bar. If it is None, a notebook shows one after
-    a moment.
+    a moment. `check` is called now and then, and may end the wait with an exception.
     """
     if interactive is None:
         moment_s = BAR_DELAY_S if timeout_s is None else min(timeout_s, BAR_DELAY_S)
-        interactive = is_notebook() and not _has_count(connection, n, moment_s)
+        interactive = is_notebook() and not _has_count(connection, n, moment_s, check)
     left_s = timeout_s
     if interactive:
-        _show_arrivals(connection, n, timeout_s)
+        _show_arrivals(connection, n, timeout_s, check)
         left_s = None if timeout_s is None else 0.0
-    if not _has_count(connection, n, left_s):
+    if not _has_count(connection, n, left_s, check):
         raise TimeoutError(
             f"{n} engines not ready in {timeout_s:g} seconds."
             f" Currently ready: {len(connection.ledger.engines)}"
         )
 
 
-def _has_count(connection: Connection, n: int, timeout_s: float | None) -> bool:
+def _has_count(
+    connection: Connection, n: int, timeout_s: float | None, check: Callable[[], None]
+) -> bool:
     ledger = connection.ledger
     until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
     while True:
@@ -232,30 +239,28 @@ def _has_count(connection: Connection, n: int, timeout_s: float | None) -> bool:
             return True
         if cause := connection.why_no_engines():
             raise ClusterError(cause)
+        check()
         if left_s <= END_CHECK_PERIOD_S:
             return False
 
 
-def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> None:
+def _show_arrivals(
+    connection: Connection, n: int, timeout_s: float | None, check: Callable[[], None]
+) -> None:
     until_s = deadline_of(timeout_s)
     from parallelz.client.results.progress import Bar  # may take longer than the timeout
 
     with Bar(n, "engine", done=min(len(connection.ledger.engines), n)) as bar:
         while bar.done < n and (left_s := time_left(until_s)) != 0:
-            _has_count(connection, bar.done + 1, left_s)
+            _has_count(connection, bar.done + 1, left_s, check)
             bar.done = min(len(connection.ledger.engines), n)
             bar.show()
 
 
-def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -> Future[None]:
-    """Return a future that is done when at least `n` engines have joined the cluster.
-
-    A background thread waits, so the program can go on while engines start. The future fails
-    with TimeoutError after `timeout_s`.
-    """
+def future_of_arrival(wait: Callable[[], None]) -> Future[None]:
+    """Call `wait` in a thread, so the program can go on while engines start."""
     future: Future[None] = Future()
     future.set_running_or_notify_cancel()
-    wait = partial(wait_until_there, connection, n, timeout_s, interactive=False)
     run = partial(settle, future, wait)
     # A daemon, so that this thread does not keep the process alive.
     threading.Thread(target=run, name="parallelz-engines", daemon=True).start()

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
+from parallelz.client.results.explained import is_explained, shortened
 from parallelz.client.wire.closing import exit_handler
 from parallelz.errors import ParallelzError, RemoteError, has_our_frames, rendered_traceback
 from parallelz.ipython_shell import running_shell
@@ -19,19 +20,23 @@ from parallelz.serialize.modules import user_modules
 from parallelz.system.output import streams
 
 
-def give_hints() -> None:
+def give_hints(kind: type[BaseException] | None = None) -> None:
     """Install hooks that shorten the tracebacks of uncaught errors, and add hints to them.
 
-    The hooks stay until the last client is closed, or until they have shown an error.
+    The hooks stay until the last client is closed, or until they have shown an error. `kind` is
+    the class of an error that is on its way to them.
     """
     exit_handler.after_last_client.add(_remove_hooks)
     if getattr(sys.excepthook, "func", None) is not _hint_first:
         sys.excepthook = partial(_hint_first, sys.excepthook)
-    shell = running_shell()
-    if shell is not None and _end_cell not in shell.events.callbacks["post_run_cell"]:
+    if (shell := running_shell()) is None:
+        return
+    is_first = _end_cell not in shell.events.callbacks["post_run_cell"]
+    if is_first or kind is not None:
         from parallelz.client.magics.error_display import show_users_lines
 
-        show_users_lines(shell)
+        show_users_lines(shell, kind)
+    if is_first:
         shell.events.register("post_run_cell", _end_cell)
         user_modules.end_cell()  # for the cells that ran without the hook
 
@@ -40,7 +45,9 @@ def _remove_hooks() -> None:
     hook, error = sys.excepthook, sys.exception()
     # An error may end a ``with`` block. The hooks then stay until they have shown it.
     is_ours = isinstance(hook, partial) and hook.func is _hint_first
-    if is_ours and not isinstance(error, ParallelzError):
+    if is_ours and not (
+        error is not None and (isinstance(error, ParallelzError) or is_explained(error))
+    ):
         sys.excepthook = cast("partial[object]", hook).args[0]
     if error is None:
         _leave_shell()
@@ -73,7 +80,11 @@ def _hint_first(
     if is_default and isinstance(error, RemoteError):
         streams.write("stderr", f"{error_text(error)}\n")
     elif is_default and (isinstance(error, ParallelzError) or _is_interrupted_wait(error)):
-        streams.write("stderr", "\n".join([*rendered_traceback(error), ""]))
+        with shortened(error):
+            streams.write("stderr", "\n".join([*rendered_traceback(error), ""]))
+    elif is_default and is_explained(error):
+        with shortened(error) as short:
+            then(kind, error, short)
     else:
         then(kind, error, trace)
 

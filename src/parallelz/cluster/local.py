@@ -187,6 +187,27 @@ class LocalControl:
             return True
         return self._engine_sets.may_get_engines(present_count)
 
+    def engine_outlook(self, waited_s: float, present_count: int) -> tuple[object, ...]:
+        """Return the fields of an `Outlook`, and log once why jobs are still queued."""
+        if self._count_max is not None:
+            return ()
+        if not waited_s:
+            self._attach_others()
+        sets = self.engine_sets().values()
+        running = [each for each in sets if each.state != "after"]
+        count = sum(each.n for each in running)
+        advice = (
+            f"{present_count} of {count} engines have joined. To go on with fewer, pass their"
+            " number to wait_for_engines"
+        )
+        for each in running:
+            each.mention_queue(waited_s, advice)
+        shortfalls = filter(None, (each.shortfall() for each in running))
+        ended = [each for each in sets if each not in running and not each.is_stopping]
+        failures = (each.explain_end() for each in ended if each.poll() or not running)
+        is_queued = any(each.is_queued for each in running)
+        return count, is_queued, "\n".join(shortfalls), "\n".join(failures)
+
     def engine_count(self, n: int | None, options: EngineOptions | None = None) -> int:
         """Return how many engines to start, if the caller has asked for `n`.
 

@@ -146,6 +146,13 @@ class RemoteControl:
         except ClusterError:
             return True
 
+    def engine_outlook(self, waited_s: float, present_count: int) -> tuple[object, ...]:
+        """Ask the other host for the fields of an `Outlook`; () if no watcher is there."""
+        try:
+            return tuple(self._call("engine_outlook", waited_s, present_count))
+        except (NoCluster, OnAnotherNode):
+            return ()
+
     def engine_count(self, n: int | None) -> int:
         """Ask the cluster's host how many engines to start, if the user has asked for `n`.
 

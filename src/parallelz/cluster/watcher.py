@@ -46,7 +46,13 @@ END_CHECK_PERIOD_S = 0.2
 UNCLAIMED_S = 120.0  # how long to wait for a caller while there is no cluster
 KEPT_COUNT_MAX = 1000  # of replies
 _STARTS = ("start_cluster", "start_controller")
-_QUESTIONS = ("engine_count", "may_get_engines", "to_dict", "wait_for_engines")
+_QUESTIONS = (
+    "engine_count",
+    "engine_outlook",
+    "may_get_engines",
+    "to_dict",
+    "wait_for_engines",
+)
 
 
 class _Warnings(logging.Handler):

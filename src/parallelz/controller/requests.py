@@ -188,11 +188,7 @@ class Requests:
                 self._shut_down(session, message, now_s, now_s + JOIN_GRACE_S)
             case AskQueues():
                 self._tasks.place(now_s)  # or an engine would seem idle that is about to work
-                status = queue_status(
-                    self._scheduler, message.engine_ids, verbose=message.verbose
-                )
-                data = msgspec.msgpack.encode(status)
-                session.control.put(Reply(message.request_id, data))
+                session.control.put(Reply(message.request_id, self._queues(message)))
             case AskState():
                 self._tasks.place(now_s)  # or tasks that have just arrived would seem to wait
                 data = msgspec.msgpack.encode(self._state(session, message, now_s))
@@ -247,6 +243,11 @@ class Requests:
         postponed, self._postponed = self._postponed, []
         for session, message, until_s in postponed:
             self._shut_down(session, message, now_s, until_s)
+
+    def _queues(self, message: AskQueues) -> bytes:
+        status = queue_status(self._scheduler, message.engine_ids, verbose=message.verbose)
+        count = sum(each.ended_count for each in self._sessions.of_role("supervisor"))
+        return msgspec.msgpack.encode(structs.replace(status, ended_count=count))
 
     def _shut_down(
         self, session: Session, message: ShutdownEngines, now_s: float, until_s: float

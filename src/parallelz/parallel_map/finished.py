@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from parallelz.client.maps.seeds import Streams
+from parallelz.errors import ParallelzError
 from parallelz.ipython_shell import is_interactive, running_shell
 from parallelz.parallel_map.map_errors import add_note
 from parallelz.protocol.safe_strings import counted
@@ -51,7 +52,8 @@ class MapResults:
         with surviving_one_interrupt(_ask_for_patience) as interrupts:
             self.finished = end(error)
             keep_for_prompt(self.finished)
-        error.__traceback__ = None  # our frames refer to the pickles
+        if isinstance(error, ParallelzError | KeyboardInterrupt):  # a fault needs its frames
+            error.__traceback__ = None  # our frames refer to the pickles
         if interrupts and not isinstance(error, KeyboardInterrupt):
             raise interrupts.pop() from error
 

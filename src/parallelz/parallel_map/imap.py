@@ -26,6 +26,7 @@ from parallelz.client.maps.seeds import Seed
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import MapCall, Options, RareOptions
+from parallelz.parallel_map.map_errors import prepare_display
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
@@ -47,7 +48,13 @@ class Results(Iterator[R]):
         self._results = results
 
     def __next__(self) -> R:
-        return next(self._results)
+        try:
+            return next(self._results)
+        except StopIteration:
+            raise
+        except BaseException as error:
+            prepare_display(error)
+            raise
 
     def __enter__(self) -> Self:
         return self
@@ -148,7 +155,8 @@ def imap(
     them later. They see each item as it is when `imap` reads it. Workers that are forks hold
     the files and pipes that were open at this call. If you need to close one of those before
     the loop ends, pass ``context="spawn"``. With ``context="threads"``, tasks use your
-    variables and items themselves, so they see later changes.
+    variables and items themselves, so they see later changes. As in `map`, threads can use
+    `cache`, and run an ``async def`` in one event loop, `n` items at a time.
 
     Guide: docs/balanced.md#endless-input
 
@@ -198,8 +206,12 @@ def imap(
         cluster_options=cluster_options,
         flags={**common, **flags},
     )
-    call.check("imap")
-    return Results(_start(call, is_ordered=ordered))
+    try:
+        call.check("imap")
+        return Results(_start(call, is_ordered=ordered))
+    except BaseException as error:
+        prepare_display(error)
+        raise
 
 
 def _start(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:

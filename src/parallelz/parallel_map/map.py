@@ -30,7 +30,7 @@ from parallelz.parallel_map.bare.choice import why_not_bare
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults, add_results
 from parallelz.parallel_map.map_call import MapCall, Options, RareOptions
-from parallelz.parallel_map.map_errors import suggest_threads
+from parallelz.parallel_map.map_errors import prepare_display, suggest_threads
 from parallelz.pitfalls.linter import check_results, watching_variables
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.functions.cache import name_of
@@ -183,8 +183,8 @@ def map(
         default, the bar has the name of `f`.
     chunksize : int or None
         The number of items in each task. By default, each item is a task of its own. If `f` is
-        an ``async def``, the items of a chunk run concurrently. A crash or Ctrl-C loses all
-        results of the chunks that are running.
+        an ``async def``, a process runs the items of a chunk concurrently. A crash or Ctrl-C
+        loses all results of the chunks that are running.
     strict : bool or None
         This decides what happens if the sequences differ in length. True raises ValueError, as
         in `zip`. False stops at the end of the shortest sequence. None stops there too, but
@@ -200,7 +200,8 @@ def map(
         ``"fork"`` for forks that share your program's connections. See docs/forks.md for the
         differences. Pass ``"threads"`` for threads of your program, which use its own objects;
         with ``n=1``, the calling thread runs the items, for debuggers and profilers. Threads
-        ignore `using`, and refuse `cache`, `max_runtime` and the options of clusters. See
+        can use `cache`, and run an ``async def`` in one event loop, `n` items at a time. They
+        ignore `using`, and refuse `max_runtime` and the options of clusters. See
         docs/threads.md.
     cluster_options : Mapping or None
         These arguments for `Cluster` say where the workers run, as in ``{"engines": "slurm"}``.
@@ -244,9 +245,17 @@ def map(
         cluster_options=cluster_options,
         flags={**common, **flags},
     )
+    try:
+        return _checked_map(call, check)
+    except BaseException as error:
+        prepare_display(error)
+        raise
+
+
+def _checked_map(call: MapCall, check: object) -> list[Any]:
     call.check("map")
     check_count = _check_count(check, call)
-    items = _read(f, sequences, is_strict=bool(strict))
+    items = _read(call.f, call.sequences, is_strict=bool(call.strict))
     if not (count := len(items[0])):
         return []
     destination = Destination(call._replace(sequences=items), count)
@@ -265,8 +274,8 @@ def map(
         raise
     values = results.values
     if not call.has_threads:  # which may well fill the program's variables
-        check_results(f, values)
-    if cache:  # its keys hold the function and the items in reference cycles
+        check_results(call.f, values)
+    if call.flags["cache"]:  # its keys hold the function and the items in reference cycles
         gc.collect()
     return values
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Sequence
 
@@ -18,6 +19,16 @@ def add_note(error: BaseException, note: str) -> None:
     """Add a note even to a frozen dataclass, whose ``add_note`` raises an error."""
     if type(notes := vars(error).setdefault("__notes__", [])) is list:
         notes.append(note)
+
+
+def prepare_display(error: BaseException) -> None:
+    """Arrange that `error` is shown briefly if nothing catches it, even without a client."""
+    with contextlib.suppress(OSError, MemoryError, RecursionError):  # the cause of `error`, too
+        from parallelz.client.error_hooks import give_hints  # slow to import
+        from parallelz.client.results.explained import is_explained
+
+        if isinstance(error, ParallelzError | KeyboardInterrupt) or is_explained(error):
+            give_hints(type(error))
 
 
 def suggest_threads(error: BaseException) -> None:

@@ -36,6 +36,7 @@ class QueueStatus(msgspec.Struct, frozen=True):
     engines: dict[EngineId, EngineQueue]
     unassigned: list[TaskId] | int
     actors: dict[EngineId, list[TaskId]] = {}  # of each engine that is not leaving
+    ended_count: int = 0  # engines whose supervisors still run, but will not replace them
 
 
 class StoryLine(msgspec.Struct, frozen=True):

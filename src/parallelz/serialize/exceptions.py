@@ -29,8 +29,9 @@ from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import clip, printable, repr_of, text_of
 from parallelz.serialize import payload
 from parallelz.serialize.modules.missing_imports import (
+    exists_here,
     imported_packages,
-    may_lack_import,
+    missing_attribute,
     note_on_imports,
 )
 from parallelz.serialize.namespace.injected import current_injected_globals
@@ -48,7 +49,8 @@ UNSEEN_HINT = (
     "To fill an array of your program, return the values; it does not see what tasks change."
 )
 _PACKAGES = "_parallelz_packages"  # an attribute of some errors while they travel
-_EARLIER = "_parallelz_earlier_values"  # another one
+_MISSING = "_parallelz_missing_attribute"  # another one
+_EARLIER = "_parallelz_earlier_values"  # and another
 _NUMBA_REFUSES = re.compile(
     r"(Cannot modify|Cannot unify|No matching definition for) .*readonly array\("
 )
@@ -134,8 +136,9 @@ def rebuild(
             loaded = payload.load(data, frames)
             assert isinstance(loaded, ExceptionState)
             state = loaded
-            packages = state.attributes.pop(_PACKAGES, None)
-            if isinstance(packages, str) and (note := note_on_imports(packages)):
+            packages = str(state.attributes.pop(_PACKAGES, ""))
+            missing = str(state.attributes.pop(_MISSING, ""))
+            if exists_here(missing) and (note := note_on_imports(packages)):
                 text += f"{note}\n"
         except (Exception, SystemExit) as cause:  # noqa: BLE001 - runs the code of the user's classes
             text += (
@@ -209,8 +212,8 @@ def _pickle(error: BaseException, earlier_values: list[object] | None) -> Payloa
         return None
     try:
         state = _chained_state(error, {id(error)})
-        if may_lack_import(error):
-            state.attributes[_PACKAGES] = imported_packages()
+        if missing := missing_attribute(error):
+            state.attributes.update({_PACKAGES: imported_packages(), _MISSING: missing})
         if earlier_values:
             state.attributes[_EARLIER] = earlier_values
         try:

@@ -16,6 +16,7 @@ FRAMES = """Traceback (most recent call last):
            ^^^^^^^^^^^
   File "pandas/_libs/parsers.pyx", line 5, in _read
 """
+HOW_TO_SHOW = "catching the error and calling its print_traceback()"
 
 
 def failure(item: int, message: str, name: str = "OSError") -> RemoteError:
@@ -32,7 +33,7 @@ def test_one_cause_is_shown_once_with_its_items_and_without_libraries() -> None:
         "",
         "misfit failed for items 1, 4 on engines 0 to 1:",
         *FRAMES.splitlines()[:3],
-        "  [2 frames in pandas; print_traceback() shows them]",
+        f"  [2 frames in pandas; {HOW_TO_SHOW} shows them]",
         "OSError: no 'a.csv'",
         "Also for item 4 on engine 0: OSError: no 'b.csv'",
     ]
@@ -66,4 +67,5 @@ def test_the_first_few_items_of_a_cause_are_shown() -> None:
     for item, error in enumerate(errors):
         error.add_note(item_note(item, f"'{item}.csv'"))
     lines = remote_traceback(CompositeError("9 failed", errors), []).splitlines()
-    assert lines[-5:] == ["OSError: empty", *(item_note(k, f"'{k}.csv'") for k in range(4))]
+    assert lines[3:7] == [item_note(k, f"'{k}.csv'") for k in range(4)]
+    assert lines[-1] == "OSError: empty"

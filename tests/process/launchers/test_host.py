@@ -548,3 +548,15 @@ def test_a_visit_replaces_a_watcher_and_its_standby_so_an_idle_cluster_stops(
         assert "another one has taken over" in caplog.text
     wait_until(lambda: not centre.is_running())
     cluster.stop_cluster_sync()
+
+
+def test_the_wait_without_a_number_is_for_all_engines_there(centre: Centre) -> None:
+    cluster = cluster_there()
+    with cluster as rc:
+        other = Cluster.from_file(host=HOST, python=PYTHON)
+        other.start_engines_sync(1, startup_code="import time; time.sleep(1)")
+        rc.wait_for_engines(timeout=TIMEOUT_S)
+        assert rc.ids == [0, 1]
+        cluster.start_engines_sync(1, startup_code="import no_such_solver")
+        with pytest.warns(ClusterWarning, match="no_such_solver"):
+            rc.wait_for_engines(timeout=TIMEOUT_S)

@@ -260,3 +260,11 @@ def test_a_command_replaces_ranks_that_have_ended(tmp_path: Path) -> None:
         command += ["-n", "2", "--MPI.args=--oversubscribe", "--daemonize"]
         subprocess.run([*command, f"--profile-dir={tmp_path}"], check=True, timeout=TIMEOUT_S)
         wait_until(rc, lambda: rc.ids == [2, 3])
+
+
+def test_the_wait_without_a_number_is_for_all_ranks(tmp_path: Path) -> None:
+    code = "import os, time; time.sleep(int(os.environ.get('OMPI_COMM_WORLD_RANK', 0)))"
+    with Cluster(n=2, profile_dir=tmp_path, startup_code=code, **OPTIONS) as rc:  # type: ignore[arg-type]
+        rc.cluster.restart_engines_sync()  # type: ignore[attr-defined]
+        rc.wait_for_engines(timeout=TIMEOUT_S)
+        assert rc.ids == [2, 3]

@@ -26,7 +26,7 @@ from helpers_launchers import (
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 from helpers_warnings import wait_until_warned
 
-from parallelz import Cluster, ClusterError, EngineError, Pool
+from parallelz import Cluster, ClusterError, ClusterWarning, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
@@ -461,3 +461,24 @@ def test_a_pool_runs_in_jobs_and_leaves_nothing(
     assert len({pid for _, pid in found}) >= 3
     assert slurm.run("squeue", "-h", "-t", "pending,running") == ""
     assert not list(tmp_path.iterdir())
+
+
+def test_the_wait_for_all_engines_reports_a_queued_job_and_ends_with_it(
+    tmp_path: Path,
+    slurm: Slurm,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("parallelz.launch.launcher.QUEUE_NOTICE_S", 0.0)
+    cluster = slurm_cluster(tmp_path, 1)
+    with cluster as rc:
+        cluster.start_engines_sync(1, launcher_options={"directives": ["--begin=now+1hour"]})
+        with pytest.raises(TimeoutError, match="2 engines not ready"):
+            rc.wait_for_engines(timeout=0.5)
+        arrival = rc.wait_for_engines(block=False)
+        wait_until(lambda: "1 of 2 engines have joined" in caplog.text)
+        assert not arrival.done()
+        queued = slurm.run("squeue", "-h", "-t", "PD", "-o", "%i").split()
+        with pytest.warns(ClusterWarning, match="only 1 of 2 engines"):  # noqa: PT031
+            slurm.run("scancel", *queued)
+            arrival.result(TIMEOUT_S)

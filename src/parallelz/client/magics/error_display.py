@@ -1,7 +1,7 @@
 """Shows errors in IPython with the user's frames, and none of parallelz.
 
 Most errors of parallelz define their own IPython traceback. This module handles remote errors,
-and the built-in ones that a call raises when it times out or is interrupted.
+errors on threads, and the built-in ones of a call that is wrong, times out or is interrupted.
 """
 
 from __future__ import annotations
@@ -15,28 +15,31 @@ from typing import Any
 
 from parallelz.client.magics.cell_output import ranges_text
 from parallelz.client.results.error_text import error_text
+from parallelz.client.results.explained import WRONG_CALLS, is_explained, shortened
 from parallelz.errors import (
     AlreadyDisplayedError,
     CompositeError,
     Failure,
+    ParallelzError,
     RemoteError,
     has_our_frames,
     rendered_traceback,
 )
 from parallelz.ipython_shell import with_names_of_cells
 
-KINDS = (RemoteError, TimeoutError, KeyboardInterrupt)
+KINDS = (ParallelzError, TimeoutError, KeyboardInterrupt, *WRONG_CALLS)
 
 _CELL_FILE = re.compile(r'File "<ipython-input-[^>]*>"')
 
 
-def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
+def show_users_lines(shell: Any, kind: type[BaseException] | None = None) -> None:  # noqa: ANN401
     """Make IPython leave the frames of parallelz out of the tracebacks of failed calls.
 
-    Do nothing if the user has installed a custom exception handler.
+    That holds for `KINDS`, and for one further `kind`. Do nothing if the user has installed a
+    custom exception handler.
     """
-    if not shell.custom_exceptions:
-        shell.set_custom_exc(KINDS, _show)
+    if not shell.custom_exceptions or _has_our_handler(shell):
+        shell.set_custom_exc(KINDS if kind is None else (*KINDS, kind), _show)
 
 
 def show_all_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
@@ -44,8 +47,12 @@ def show_all_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
 
     An exception handler that the user has installed stays.
     """
-    if shell.custom_exceptions is KINDS:
+    if _has_our_handler(shell):
         shell.set_custom_exc((), None)
+
+
+def _has_our_handler(shell: Any) -> bool:  # noqa: ANN401
+    return bool(shell.custom_exceptions[: len(KINDS)] == KINDS)
 
 
 def _show(
@@ -62,13 +69,18 @@ def _show(
     if isinstance(error, RemoteError) and not isinstance(error, AlreadyDisplayedError):
         text = with_names_of_cells(error_text(error))
         shell._showtraceback(kind, error, [coloured(text, shell)])
-    elif hasattr(error, "_render_traceback_"):
-        shell._showtraceback(kind, error, error._render_traceback_())
-    elif has_our_frames(trace):
+    elif isinstance(error, ParallelzError):
+        with shortened(error):
+            shell._showtraceback(kind, error, error._render_traceback_())
+    elif is_explained(error):
+        with shortened(error) as short:
+            shell.showtraceback((kind, error, short), tb_offset=tb_offset)
+        return  # that has obeyed `%pdb on`
+    elif isinstance(error, TimeoutError | KeyboardInterrupt) and has_our_frames(trace):
         shell._showtraceback(kind, error, rendered_traceback(error))
     else:
         shell.showtraceback((kind, error, trace), tb_offset=tb_offset)
-        return  # that has obeyed `%pdb on`
+        return
     if shell.call_pdb:
         shell.debugger(force=True)
 

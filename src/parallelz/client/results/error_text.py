@@ -8,7 +8,14 @@ import traceback
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from parallelz.client.results.failure_table import is_item_note, items_in, numbers_text
+from parallelz.client.results.explained import shortened
+from parallelz.client.results.failure_table import (
+    is_advice_on_map,
+    is_item_note,
+    items_in,
+    numbers_text,
+)
+from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.errors import (
     CompositeError,
     Failure,
@@ -16,6 +23,7 @@ from parallelz.errors import (
     rendered_traceback,
     users_frames,
 )
+from parallelz.ipython_shell import is_interactive, running_shell
 from parallelz.protocol.states import Cause, cause_of, group_failures
 from parallelz.serialize.modules.files import is_own_file
 
@@ -33,7 +41,8 @@ def error_text(error: RemoteError) -> str:
     """
     behind = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if behind is not None and behind.__traceback__ is not None:
-        return "\n".join(rendered_traceback(error))  # an error of this process led to it
+        with shortened(error):  # an error of this process led to it
+            return "\n".join(rendered_traceback(error))
     return remote_traceback(error, users_frames(traceback.extract_tb(error.__traceback__)))
 
 
@@ -53,7 +62,7 @@ def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSum
 
     `own_frames` are the frames of the user's program that made the call. The tracebacks from
     the engines follow. Failures with the same cause share one, so that a map with many equal
-    errors stays readable.
+    errors stays readable. The cause comes last, because people read from the end.
     """
     is_group = isinstance(error, CompositeError)
     errors = error.failures if isinstance(error, CompositeError) else [error]
@@ -64,7 +73,10 @@ def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSum
         parts.append(f"Traceback (most recent call last):\n{''.join(lines)}".rstrip())
     if is_group:
         parts.append("\n".join([f"CompositeError: {error.evalue}", *error.__notes__]))
-    parts += ["\n".join(_lines_of(group)) for group in groups[: CompositeError.tb_limit]]
+    elif advice := [*filter(is_advice_on_map, reversed(error.__notes__))]:
+        parts.append("\n".join(advice))
+    how = _how_to_show_frames(is_group=is_group)
+    parts += ["\n".join(_lines_of(group, how)) for group in groups[: CompositeError.tb_limit]]
     if rest := groups[CompositeError.tb_limit :]:
         parts.append(f"... and {sum(map(len, rest))} more with other causes")
     return "\n\n".join(parts)
@@ -80,15 +92,18 @@ def _failure_of(error: Exception) -> _FailedCall:
     return _FailedCall(str(info.get("method", "")), engine_id, items, entry, notes)
 
 
-def _lines_of(group: Sequence[_FailedCall]) -> Iterator[str]:
+def _lines_of(group: Sequence[_FailedCall], how_to_show: str) -> Iterator[str]:
     first = group[0]
     yield f"{first.function or 'The call'} failed{_where(group)}:"
-    yield _without_libraries(first.entry.traceback).rstrip() or first.entry.summary
-    yield from first.notes
+    for each in group[: 1 + OTHER_MESSAGES_MAX]:
+        yield from filter(is_item_note, each.notes)
+    yield _without_libraries(first.entry.traceback, how_to_show).rstrip() or first.entry.summary
+    for note in first.notes:
+        if not (is_item_note(note) or is_advice_on_map(note) or note == CANCELLED_NOTE):
+            yield note
     for other in group[1 : 1 + OTHER_MESSAGES_MAX]:
         if other.entry.evalue != first.entry.evalue:
             yield f"Also{_where([other])}: {other.entry.summary}"
-        yield from filter(is_item_note, other.notes)
     rest = group[1 + OTHER_MESSAGES_MAX :]
     if any(each.entry.evalue != first.entry.evalue for each in rest):
         yield f"... and {len(rest)} more like these"
@@ -110,10 +125,18 @@ def _where(group: Sequence[_FailedCall]) -> str:
     )
 
 
-def _without_libraries(text: str) -> str:
+def _how_to_show_frames(*, is_group: bool) -> str:
+    if running_shell() is not None and not is_group:  # IPython's %tb shows nothing of a group
+        return "%tb"
+    if is_interactive():
+        return "import sys; sys.last_value.print_traceback()"
+    return "catching the error and calling its print_traceback()"
+
+
+def _without_libraries(text: str, how_to_show: str) -> str:
     """Shorten a traceback: replace consecutive frames in installed packages by one line.
 
-    The line names the packages, and says that ``print_traceback()`` shows the hidden frames.
+    The line names the packages, and says that `how_to_show` shows the hidden frames.
     """
     parts = []
     pieces = filter(None, _FRAME.split(text))
@@ -122,7 +145,7 @@ def _without_libraries(text: str) -> str:
         if is_library and len(frames) > 1:
             packages = dict.fromkeys(_PACKAGE.findall("".join(frames)))
             where = ", ".join(packages) or "libraries"
-            frames = [f"  [{len(frames)} frames in {where}; print_traceback() shows them]\n"]
+            frames = [f"  [{len(frames)} frames in {where}; {how_to_show} shows them]\n"]
         parts += frames
     return "".join(parts)
 

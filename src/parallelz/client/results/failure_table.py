@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -139,6 +140,12 @@ def add_item_note(error: Exception, sequences: Sequence[Sequence[object]]) -> No
 def is_item_note(note: str) -> bool:
     """Return whether an exception note is the one that shows the arguments of a map's item."""
     return isinstance(note, _Note) and note.items is None
+
+
+def is_advice_on_map(note: object) -> bool:
+    """Return whether a note says how to get a map's finished results, or to let it go on."""
+    is_on_results = isinstance(note, str) and re.match(r"\S+ results? had finished\. ", note)
+    return bool(is_on_results) or note == RETURN_EXCEPTIONS_NOTE
 
 
 def failure_line(function: str, items: range | None, answer: Answer) -> str:

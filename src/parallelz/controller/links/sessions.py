@@ -142,6 +142,7 @@ class Session:
         self.children: list[SessionId] = []  # engines of this supervisor
         self.dead_children: set[SessionId] = set()  # those that it has reported as dead
         self.successors_count = 0  # engines that this supervisor will start
+        self.children_count_max = 0  # the most engines that it has had
         self.starting: list[SessionId] = []  # children that no controller had heard of
         # Definitions that this client has sent.
         self.known: KnownDefinitions[Definition] = KnownDefinitions()
@@ -170,6 +171,13 @@ class Session:
         self.dead_children.intersection_update(self.children)
         self.starting = message.starting
         self.successors_count = message.successors_count
+        self.children_count_max = max(self.children_count_max, len(self.children))
+
+    @property
+    def ended_count(self) -> int:
+        """How many engines of this supervisor have ended, and will not be replaced."""
+        living = {*self.children} - self.dead_children
+        return max(self.children_count_max - len(living) - self.successors_count, 0)
 
     @property
     def engine_id(self) -> EngineId:

@@ -1,41 +1,46 @@
 """Names the imports of a script that an engine lacks, if they may explain an error.
 
 Only the names that a function uses are shipped. So an engine does not import a module such as
-rioxarray, which only registers something with another library.
+rioxarray, which only registers something with another library. The evidence is an attribute
+that the program has and the engine lacks; a mistyped name is missing in both.
 """
 
 from __future__ import annotations
 
 import functools
+import inspect
 import sys
 from itertools import chain
+from types import ModuleType
 
 from parallelz.serialize.modules.files import imports_in, is_own_file
 from parallelz.serialize.modules.script import cells, script_globals, script_texts
 
 NAMED_COUNT_MAX = 10
 
-_CLOSED_TYPES = (
-    type(None),
-    int,
-    float,
-    str,
-    bytes,
-    tuple,
-    list,
-    dict,
-)  # they get no attributes
 
+def missing_attribute(error: BaseException) -> str:
+    """Return the attribute that a module or class lacks, as in ``pandas:Series.weather``.
 
-def may_lack_import(error: BaseException) -> bool:
-    """Return whether an error may come from an import that the engine has not made.
-
-    Some imports only register an accessor or plugin. Without them, code fails with an error
-    such as AttributeError or KeyError.
+    Return "" for any other error.
     """
-    if isinstance(error, AttributeError):
-        return error.name is None or type(error.obj) not in _CLOSED_TYPES
-    return isinstance(error, LookupError) and not isinstance(error, IndexError)
+    if not isinstance(error, AttributeError) or not isinstance(error.name, str):
+        return ""
+    if isinstance(error.obj, ModuleType):
+        return f"{vars(error.obj).get('__name__')}:{error.name}"
+    owner = error.obj if isinstance(error.obj, type) else type(error.obj)
+    if error.name in type.__dir__(owner):
+        return ""  # a property has failed, or a slot is empty
+    return f"{owner.__module__}:{owner.__qualname__}.{error.name}"
+
+
+def exists_here(attribute: str) -> bool:
+    """Return whether this process has a `missing_attribute`, without importing anything."""
+    module, _, path = attribute.partition(":")
+    found: object = sys.modules.get(module)
+    for name in path.split("."):
+        found = inspect.getattr_static(found, name, None)
+    return found is not None
 
 
 def imported_packages() -> str:

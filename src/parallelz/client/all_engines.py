@@ -1,0 +1,81 @@
+"""Waits for all engines that a `Cluster` has started, but not for those that cannot come."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, NamedTuple
+
+from parallelz.client.engines import wait_until_there
+from parallelz.client.wire.connection import Connection
+from parallelz.errors import ClusterError
+from parallelz.protocol.answers import QueueStatus
+from parallelz.protocol.messages import AskQueues
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning
+
+GRACE_S = 3.0
+"""How long to wait for a further engine, once it is known that some cannot come."""
+
+
+class Outlook(NamedTuple):
+    """What the launchers of a cluster know about its engines."""
+
+    running_count: int = 0  # engines of the sets that have not ended; 0 if it is adaptive
+    is_queued: bool = False
+    shortfall: str = ""  # why some engines of those sets will never join
+    failures: str = ""  # how other sets have failed
+
+
+class _NoMore(Exception):
+    """Ends the wait. Its text says why engines are missing, or is empty if none is."""
+
+
+def wait_for_all(
+    connection: Connection,
+    control: Any,  # noqa: ANN401 - of a `Cluster`, whose package imports this one
+    timeout_s: float | None,
+    *,
+    interactive: bool | None,
+) -> None:
+    """Wait like `wait_until_there`. If only some engines can come, warn and return."""
+    began_s = changed_s = time.monotonic()
+    outlook = Outlook(*control.engine_outlook(0.0, len(connection.ledger.engines)))
+    n, seen_count = max(outlook.running_count, 1), 0
+
+    def check() -> None:
+        nonlocal outlook, changed_s, seen_count
+        engines, now_s = connection.ledger.engines, time.monotonic()
+        if any(each.peer.engine_count_max for each in engines.values()):
+            raise _NoMore  # another program has started the cluster as an adaptive one
+        outlook = Outlook(*control.engine_outlook(now_s - began_s, len(engines)))
+        if not engines and outlook.failures and not outlook.running_count:
+            raise ClusterError(outlook.failures)
+        if outlook.is_queued or len(engines) != seen_count or not engines:
+            changed_s, seen_count = now_s, len(engines)
+        elif now_s - changed_s > GRACE_S:
+            _check_hope(connection, outlook, now_s - changed_s, control.engine_timeout)
+
+    try:
+        wait_until_there(connection, n, timeout_s, interactive=interactive, check=check)
+    except _NoMore as end:
+        if why := str(end):
+            text = f"only {seen_count} of {n} engines have joined, and the wait ends: {why}"
+            warn_user(text, ClusterWarning)
+    else:
+        if outlook.failures:
+            warn_user(f"some engines are missing: {outlook.failures}", ClusterWarning)
+
+
+def _check_hope(
+    connection: Connection, outlook: Outlook, waited_s: float, limit_s: float
+) -> None:
+    if outlook.shortfall:
+        raise _NoMore(outlook.shortfall)
+    status = connection.answer_to(lambda number: AskQueues(number, []), QueueStatus)
+    if len(connection.ledger.engines) + status.ended_count >= outlook.running_count:
+        raise _NoMore(outlook.failures or "the others have ended, and nothing replaces them")
+    if waited_s > limit_s:
+        raise _NoMore(
+            f"no other has come for {limit_s:g} seconds. To wait longer, pass their number to"
+            " wait_for_engines, or raise engine_timeout"
+        )
