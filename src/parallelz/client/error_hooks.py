@@ -41,6 +41,12 @@ def give_hints(kind: type[BaseException] | None = None) -> None:
         user_modules.end_cell()  # for the cells that ran without the hook
 
 
+def expect_error(error: BaseException) -> None:
+    """Install the hooks if they would shorten an error that is being raised."""
+    if isinstance(error, ParallelzError | KeyboardInterrupt) or is_explained(error):
+        give_hints(type(error))
+
+
 def _remove_hooks() -> None:
     hook, error = sys.excepthook, sys.exception()
     # An error may end a ``with`` block. The hooks then stay until they have shown it.

@@ -23,12 +23,10 @@ def add_note(error: BaseException, note: str) -> None:
 
 def prepare_display(error: BaseException) -> None:
     """Arrange that `error` is shown briefly if nothing catches it, even without a client."""
-    with contextlib.suppress(OSError, MemoryError, RecursionError):  # the cause of `error`, too
-        from parallelz.client.error_hooks import give_hints  # slow to import
-        from parallelz.client.results.explained import is_explained
+    with contextlib.suppress(OSError, MemoryError, RecursionError):  # they must not hide it
+        from parallelz.client.error_hooks import expect_error  # slow to import
 
-        if isinstance(error, ParallelzError | KeyboardInterrupt) or is_explained(error):
-            give_hints(type(error))
+        expect_error(error)
 
 
 def suggest_threads(error: BaseException) -> None:
