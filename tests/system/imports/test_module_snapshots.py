@@ -7,7 +7,7 @@ from textwrap import dedent
 
 import pytest
 
-from parallelz.system.imports import checksums, snapshots
+from parallelz.system.imports import checksums, places, snapshots
 
 
 @pytest.fixture
@@ -133,3 +133,16 @@ def test_a_function_is_compared_with_its_state_at_the_import(load):
         assert found.pop(f"{name}.step.__defaults__") == ((1,), (2,))
         assert [*found] == [f"{name}.stop.terminal"]
     assert snapshots.node_of(user.rest).path[0] == "own_steps"
+
+
+def test_an_old_value_is_found_without_reading_the_rest_of_its_table(load, monkeypatch):
+    module = load(
+        "own_units", "TABLE = {'long': [*range(2000)], 'm': 1}\nROWS = [TABLE['long']]"
+    )
+    table, rows = snapshots.node_of(module.TABLE), snapshots.node_of(module.ROWS)
+    assert rows.at_import(places.ALL) == (module.TABLE["long"],)
+    monkeypatch.delattr(snapshots, "_converted")
+    assert table.at_import((places.ITEM, "long")) is module.TABLE["long"]
+    assert table.at_import((places.ITEM, "m")) == 1
+    assert table.at_import((places.ITEM, "foot")) is places.Absent
+    assert table.at_import(places.ALL) == ("long", "m")

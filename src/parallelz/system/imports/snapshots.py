@@ -145,9 +145,12 @@ class Node:
 
     def at_import(self, place: places.Place) -> Any:  # noqa: ANN401 - any object
         """Return the value of an attribute or item at the end of the import, or `Absent`."""
-        if place == ALL and ITEM in self.tables:
-            return (*self.tables[ITEM],)
-        return self.tables.get(place[0], {}).get(place[1], Absent)
+        if place == ALL and ITEM in self._tables:
+            return (*self._tables[ITEM],)
+        if place == ALL:
+            return self.tables.get(CONTENT, {}).get("", Absent)
+        found = self._tables.get(place[0], {}).get(place[1], Absent)  # `tables` converts all
+        return found.value if self.has_loose_parts and type(found) is Node else found
 
     def is_altered(self, readings: Readings | None = None) -> bool:
         """Return whether the object's checksum has changed since the import; False without one.
@@ -175,7 +178,7 @@ class Node:
         if value is Gone:
             return
         tables = self.tables
-        if ITEM in tables and _is_long(value):  # too many to list; see `altered_ids`
+        if ITEM in tables and is_long(value):  # too many to list; see `altered_ids`
             yield Change(self, ALL, places.read(value, ALL))
             return
         for kind, now in places.tables_of(value).items():
@@ -440,7 +443,7 @@ class Snapshot:
         elif kind.__module__ not in own_names and (inner := _wrapped_by(value)):
             node.tables = {ATTRIBUTE: {"__wrapped__": inner}}  # the rest is a library's cache
             self.opaque.append(node)
-        elif is_beyond_limits or _is_long(value) or not places.is_plain(kind, own_names):
+        elif is_beyond_limits or is_long(value) or not places.is_plain(kind, own_names):
             self._unread.append(node)
             self.opaque.append(node)
         else:
@@ -507,7 +510,7 @@ def altered_ids(
     for snapshot in compared:
         with_checksums = snapshot.small if is_quick else snapshot.opaque
         altered.update(id(node.value) for node in with_checksums if node.is_altered(readings))
-        altered.update(node.id for node in snapshot.dicts if _is_long(node.value))
+        altered.update(node.id for node in snapshot.dicts if is_long(node.value))
     if not altered:
         return altered
     # A tuple cannot get a new item, so it is altered with that item, and so is one around it.
@@ -634,7 +637,8 @@ def _wrapped_by(value: object) -> object:
     return callable(value) and places.instance_dict_of(value).get("__wrapped__")
 
 
-def _is_long(value: Any) -> bool:  # noqa: ANN401 - any object
+def is_long(value: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether a value is a container whose items are too many to compare one by one."""
     is_container = issubclass(type(value), (dict, *places.COLLECTIONS))
     return is_container and places.base_of(value).__len__(value) > ITEMS_MAX
 
