@@ -16,6 +16,7 @@ from typing import Any
 
 from parallelz.serialize.bytecode import GLOBAL, facts_of
 from parallelz.serialize.module_state.reads import named_parts_of, values_of
+from parallelz.serialize.module_state.source_text import without_comments
 from parallelz.system.imports import places
 from parallelz.system.imports.places import ATTRIBUTE, FIELD, ITEM, Absent
 from parallelz.system.imports.snapshots import Change
@@ -38,6 +39,7 @@ class Code:
 
     def __init__(self, functions: Iterable[FunctionType]) -> None:
         self.functions = [*functions]
+        self._writers: dict[Change, list[FunctionType]] = {}
 
     @cached_property
     def by_word(self) -> dict[str, list[FunctionType]]:
@@ -103,6 +105,11 @@ class Code:
         Such a function assigns the variable, as in ``global MODEL; MODEL = load()``, or adds to
         the container, as in ``memo[x] = y``.
         """
+        if change not in self._writers:  # many guesses ask, for each entry of a memo
+            self._writers[change] = self._find_writers(change)
+        return self._writers[change]
+
+    def _find_writers(self, change: Change) -> list[FunctionType]:
         users = self.users_of(change)
         writers = [user for user in users if _writes(user, change)]
         writers = [writer for writer in writers if not self._is_unused_setter(writer, change)]
@@ -213,12 +220,12 @@ def _writes(function: FunctionType, change: Change) -> bool:
 
 
 def source_of(functions: Iterable[FunctionType]) -> str:
-    """Return the lines of these functions, also those of the functions inside them."""
+    """Return the lines of these functions and of those inside them, without comments."""
     codes = [function.__code__ for function in functions]
     for code in codes:  # it grows meanwhile
         codes += (each for each in code.co_consts if type(each) is CodeType)
     lines = {(code.co_filename, line) for code in codes for *_, line in code.co_lines() if line}
-    return "".join(linecache.getline(*line) for line in sorted(lines))
+    return without_comments("".join(linecache.getline(*line) for line in sorted(lines)))
 
 
 def is_variable(change: Change) -> bool:

@@ -15,7 +15,8 @@ from types import CodeType, FunctionType
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.module_state.reads import named_parts_of
-from parallelz.serialize.modules.script import script_texts
+from parallelz.serialize.module_state.source_text import unwrapped, without_comments
+from parallelz.serialize.modules.script import cells, script_texts
 from parallelz.system.imports.snapshots import Change, Snapshot
 
 
@@ -68,9 +69,7 @@ class ProgramCode:
         """
         name = re.escape(self._mapped_name)
         call = re.compile(rf"(?<!def )\b{name}\(|(?<![\w.])map\(\s*[\w.]*\b{name}\b")
-        return any(map(call.search, script_texts())) or any(
-            map(self.calls, self._tasks.functions)
-        )
+        return bool(call.search(self._text)) or any(map(self.calls, self._tasks.functions))
 
     def passes_arguments(self, function: FunctionType) -> bool:
         """Return whether the program may pass arguments to a function: ``load("a.npy")``.
@@ -78,9 +77,8 @@ class ProgramCode:
         It does not if the function has no parameters, or if each call in the script is
         ``load()``.
         """
-        text = "\n".join(script_texts())
-        call_count = text.count(f"{function.__name__}(")
-        bare_count = text.count(f"{function.__name__}()")
+        call_count = self._text.count(f"{function.__name__}(")
+        bare_count = self._text.count(f"{function.__name__}()")
         has_only_bare_calls = 0 < bare_count == call_count  # ``jieba.initialize()``
         return bool(parameters_of(function)) and not has_only_bare_calls
 
@@ -90,7 +88,7 @@ class ProgramCode:
 
     def only_runs(self, function: FunctionType) -> bool:
         """Return whether the program calls no other code of the tasks, and drops the result."""
-        name, text = function.__name__, "\n".join(script_texts())
+        name, text = function.__name__, self._text
         statements = re.findall(rf"^ *[\w.]*\b{name}\([^()\n]*\) *$", text, re.MULTILINE)
         return (
             len(statements) == text.count(f"{name}(")
@@ -143,13 +141,17 @@ class ProgramCode:
         return [node.value for node in nodes if node.value not in reached]
 
     @cached_property
+    def _text(self) -> str:
+        return "\n".join(map(_searchable, script_texts()))
+
+    @cached_property
     def _script(self) -> list[CodeType]:
         """The script's top level and functions, without those that the tasks call.
 
         They are compiled again from the source.
         """
         reached = {_position_of(function.__code__) for function in self._tasks.functions}
-        codes = (code for text in script_texts() for code in _codes_in(text))
+        codes = (code for text in script_texts() for code in _codes_in(_with_timed_code(text)))
         return [code for code in codes if _position_of(code) not in reached]
 
     @cached_property
@@ -200,6 +202,18 @@ def _changed_by(code: CodeType) -> frozenset[str]:
 def _position_of(code: CodeType) -> tuple[str, int]:
     """Return what identifies a function of the script after it is compiled once more."""
     return code.co_qualname, code.co_firstlineno
+
+
+@functools.lru_cache(maxsize=1024)
+def _searchable(text: str) -> str:
+    return without_comments(_with_timed_code(text))
+
+
+@functools.lru_cache(maxsize=1024)
+def _with_timed_code(text: str) -> str:
+    """Return a cell with its timed code, unless that is invalid, as a magic's option is."""
+    code = unwrapped(text) if cells() else text
+    return code if code == text or _codes_in(code) else text
 
 
 @functools.lru_cache(maxsize=1024)

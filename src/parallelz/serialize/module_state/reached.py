@@ -28,6 +28,7 @@ from parallelz.serialize.module_state.reads import (
     named_parts_of,
     values_of,
 )
+from parallelz.serialize.module_state.source_text import without_comments
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.table import MAIN_MODULES
 
@@ -178,7 +179,8 @@ def _only_mentions(function: FunctionType, kind: type) -> bool:
         return False
     code = function.__code__
     lines = (linecache.getline(code.co_filename, line) for *_, line in code.co_lines() if line)
-    return not any(f"{kind.__name__}(" in each for each in lines)
+    call = f"{kind.__name__}("
+    return not any(call in without_comments(each) for each in lines if call in each)
 
 
 def items_of(value: Any) -> list[object]:  # noqa: ANN401 - any object
