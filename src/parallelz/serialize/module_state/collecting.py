@@ -13,13 +13,15 @@ from parallelz.serialize.module_state.assignments import Code, is_variable, sour
 from parallelz.serialize.module_state.program_code import ProgramCode
 from parallelz.serialize.module_state.reads import named_parts_of
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.system.imports.places import ITEM, is_same
+from parallelz.system.imports.places import COLLECTIONS, ITEM, is_same
 from parallelz.system.imports.snapshots import Change, Gone
 
-# What follows the name of the container. A constant key may stand beside settings.
+# What follows the name of the container.
 _KEY = r"\[(?:[^\[\]]|\[[^\]]*\])*\]"
-_COUNTING = rf"""(?!\[["']\w*["']\]){_KEY} *[-+]="""
-_ADDING = rf"\.(?:add|append|extend|update)\(|{_KEY} *[-+]?=(?!=)"
+_COUNTING = rf"{_KEY} *[-+]="
+_COUNTING_BY_COMPUTED_KEY = rf"""(?!\[["']\w*["']\]){_COUNTING}"""
+_SETTING = rf"{_KEY} *[-+]?=(?!=)"
+_ADDING = rf"\.(?:add|append|extend|update)\(|{_SETTING}"
 
 
 def is_collection(change: Change, tasks: Code, program: ProgramCode) -> bool:
@@ -36,7 +38,8 @@ def is_collection(change: Change, tasks: Code, program: ProgramCode) -> bool:
     if type(old) is dict and old and not new.keys() <= old.keys():
         return False  # ``counts[key] += 1`` needs the program's keys
     source = source_of(tasks.users_of(change))
-    if not _is_only_followed_by(change.names[-1], _ADDING, source):
+    is_built_in = issubclass(type(new), (dict, *COLLECTIONS))  # ``series.add(x)`` only reads
+    if not _is_only_followed_by(change.names[-1], _ADDING if is_built_in else _SETTING, source):
         return False
     if type(new) is dict and new and not old and re.search(r"\] *[-+]=|\]\.", source):
         return False  # the same after ``lab.counts = dict.fromkeys(names, 0)``
@@ -57,9 +60,14 @@ def _is_count_of_trial(change: Change, tasks: Code, program: ProgramCode) -> boo
         return False
     if program.assigns(change) or not program.has_tried_tasks:
         return False
+    if _is_only_followed_by(name, _COUNTING, source):
+        return True
     # After ``lab.train(data)``, the tasks need the weights that they also update.
     is_used = program.mentions(change.names[-1]) or any(map(program.calls, users))
-    return not is_used or _is_only_followed_by(name, _COUNTING, source)
+    # ``STATE["calls"] += 1`` may stand beside settings.
+    return not is_used and bool(
+        re.search(_mention_of(name) + _COUNTING_BY_COMPUTED_KEY, source)
+    )
 
 
 def _mention_of(name: str) -> str:

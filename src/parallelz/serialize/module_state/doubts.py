@@ -13,6 +13,7 @@ from parallelz.serialize.module_state.collecting import is_only_added_to
 from parallelz.serialize.module_state.loaders import (
     by_name,
     called_name_of,
+    callers_of,
     is_loaded_in_place,
     is_loaded_on_demand,
 )
@@ -113,8 +114,9 @@ class Doubts:
     def _may_be_chosen_by_call(self, change: Change) -> bool:
         """Return whether the program may have given a loader other arguments than tasks do.
 
-        That is ``Source("mine")``, or a ``load("mine.npy")`` that fills a container. Both are
-        too vague for a warning, unless an engine sees another value.
+        That is ``Source("mine")``, a ``load("mine.npy")`` that fills a container, or a
+        ``build_config(argv)`` whose helper sets a singleton. All are too vague for a warning,
+        unless an engine sees another value.
         """
         program, writers = self._program, self._tasks.writers_of(change)
         if not is_variable(change):
@@ -123,6 +125,10 @@ class Doubts:
                 and is_loaded_in_place(change, self._changes, self._tasks)
                 and any(map(program.passes_arguments, filter(program.calls, writers)))
             )
+        helpers = callers_of([*filter(parameters_of, writers)], self._tasks)
+        called = filter(program.calls, helpers)
+        if change.old is None and any(map(program.passes_arguments, called)):
+            return True
         constructors = (k for k in writers if k.__name__ in CONSTRUCTORS and parameters_of(k))
         is_called = any(program.mentions(called_name_of(k)) for k in constructors)
         return is_called and self._is_loaded_on_demand(change)
@@ -166,8 +172,9 @@ class Doubts:
         is_read = any(user not in writers or reads_variable(user, change) for user in users)
         if not is_read or is_only_added_to(change, tasks):
             return False
-        # ``lab.load()`` has only done early what tasks do when they need it.
-        is_early = not any(map(program.passes_arguments, writers))
+        # ``lab.load()`` has only done early what tasks do when they need it. So has
+        # ``lab.curve("g")``, whose argument only chooses an entry of a memo.
+        is_early = not (is_variable(change) and any(map(program.passes_arguments, writers)))
         return not (is_early and self._is_loaded_on_demand(change))
 
     def _is_loaded_on_demand(self, change: Change) -> bool:

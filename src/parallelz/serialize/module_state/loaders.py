@@ -29,12 +29,13 @@ def marks_of(
         of_program = Code(unreached.writers_of(data))
         return [k for k in others if type(k.value) is bool and of_program.writers_of(k)]
     # ``if _connection is None: connect(_path)`` needs the program's path.
-    is_data_tested = _is_tested(data, _callers_of(loaders, tasks))
+    callers = callers_of(loaders, tasks)
+    is_data_tested = _is_tested(data, callers)
     helpers = {each for loader in loaders for each in reached_from(loader)}
     return [
         change
         for change in others
-        if type(change.value) is bool or not is_data_tested
+        if type(change.value) is bool or not is_data_tested or _is_tested(change, callers)
         if any(
             writer in helpers or not reached_from(writer).isdisjoint(loaders)
             for writer in tasks.writers_of(change)
@@ -47,7 +48,7 @@ def may_be_mark(change: Change, tasks: Code, program: ProgramCode) -> bool:
     """Return whether a change may be a mark, and not a setting as from ``configure(5)``."""
     writers = tasks.writers_of(change)
     is_of_trial = not (any(map(program.calls, writers)) or program.assigns(change))
-    return bool(writers) and (is_of_trial or _is_tested(change, _callers_of(writers, tasks)))
+    return bool(writers) and (is_of_trial or _is_tested(change, callers_of(writers, tasks)))
 
 
 def is_loaded_data(change: Change) -> bool:
@@ -69,14 +70,14 @@ def is_loaded_on_demand(data: Change, changes: Collection[Change], tasks: Code) 
 
     It is then no fault if an engine lacks the data after a task, which may not have needed it.
     """
-    callers = _callers_of(tasks.writers_of(data), tasks)
+    callers = callers_of(tasks.writers_of(data), tasks)
     return callers.issuperset(tasks.users_of(data)) and _has_tested_mark(data, changes, tasks)
 
 
 def is_loaded_in_place(data: Change, changes: Collection[Change], tasks: Code) -> bool:
     """Return whether a change inside a container is a loader's data, and not part of a memo."""
     if data.place == ALL:  # ``if not TABLE: load()``
-        source = source_of(_callers_of(tasks.writers_of(data), tasks))
+        source = source_of(callers_of(tasks.writers_of(data), tasks))
         test = rf"(not|if) (\w+\.)*{re.escape(data.names[-1])}:"
         return not data.old and re.search(test, source) is not None
     key = data.place[1]  # ``TABLES["flux"] = np.load(path)``
@@ -89,12 +90,12 @@ def is_loaded_in_place(data: Change, changes: Collection[Change], tasks: Code) -
 
 def _has_tested_mark(data: Change, changes: Collection[Change], tasks: Code) -> bool:
     loaders = Code(tasks.writers_of(data))
-    callers = _callers_of(loaders.functions, tasks)
+    callers = callers_of(loaders.functions, tasks)
     marks = filter(loaders.writers_of, by_name(changes, tasks))
     return bool(callers) and any(_is_tested(mark, callers) for mark in marks)
 
 
-def _callers_of(loaders: list[FunctionType], tasks: Code) -> set[FunctionType]:
+def callers_of(loaders: list[FunctionType], tasks: Code) -> set[FunctionType]:
     """Return the loaders, and the functions that name one."""
     naming = (tasks.by_word.get(called_name_of(loader), ()) for loader in loaders)
     return {*loaders}.union(*naming)

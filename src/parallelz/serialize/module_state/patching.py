@@ -419,7 +419,7 @@ def _clear_caches(labels: Set[str] | None) -> None:
 def _may_depend_on(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - a private class
     """Return whether the entries of a `functools.cache` may depend on these variables."""
     from parallelz.serialize.module_state.assignments import Code  # slow to import
-    from parallelz.serialize.module_state.reached import Reached
+    from parallelz.serialize.module_state.reached import Reached, values_in
 
     if not memoized.cache_info().currsize:
         return False
@@ -428,9 +428,17 @@ def _may_depend_on(memoized: Any, labels: Set[str]) -> bool:  # noqa: ANN401 - a
     keys = [(*table,) for table in tables if table is not vars(memoized)]
     if type(function) is not FunctionType or not (keys and all(map(_is_plain_key, keys))):
         return True  # an argument, such as `self`, may lead to any code
-    code = Code(Reached([function]).functions)
+    reached = Reached([function])
+    code = Code(reached.functions)
     names = (name for label in labels for name in label.split(".")[1:])
-    return code.computes_names() or any(name in code.by_word for name in names)
+    if code.computes_names() or any(name in code.by_word for name in names):
+        return True
+    # ``from config import PARAMS as P``, or ``solver = CONFIG["solver"]``
+    values = [each.value for each in values_in(reached)]
+    values += (value for namespace in reached.namespaces for value in namespace.values())
+    paths = {node.path[:2] for value in values for node in snapshots.nodes_in(value)}
+    homes = tuple(f"{module}.{name}." for module, (_, name) in paths)
+    return any(f"{label}.".startswith(homes) for label in labels)
 
 
 def _is_plain_key(key: object) -> bool:
