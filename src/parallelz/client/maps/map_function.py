@@ -78,13 +78,16 @@ class MapFunction:
         if not self.mode.engine_state:
             from parallelz.client.wire.outgoing import module_changes  # slow to import
 
-            return module_changes.ModuleChanges(function, sequences, direct_code, linter)
+            changes = module_changes.ModuleChanges(function, sequences, direct_code, linter)
+            changes.warn_of_reloads()
+            return changes
         definitions = self.connection.definitions
         if definitions.heritage is not None or not callable(function):
             return None  # the forks of a pool keep the modules as they were at its start
         from parallelz.client.wire.outgoing.view_changes import ViewChanges
 
         changes = ViewChanges(function, sequences, direct_code, linter, self.mode)
+        changes.warn_of_reloads()
         # Even an empty patch tells engines that their memos stem from other settings.
         return changes if changes.has_any() or definitions.has_patched else None
 

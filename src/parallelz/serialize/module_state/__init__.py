@@ -10,6 +10,7 @@ if an initializer or a direct call has set that variable on the engines (`sent_c
 data stays, so does the flag that says that it is loaded (`loaders`). `packing` pickles the
 other changes into a `patch`, and `patching` applies the patch on an engine. The engine then
 `checks` whether its tasks have made the withheld changes, as `doubts` has planned.
+`engine_variables` warns if a reload undoes a direct call.
 
 Only maps search their data for code (`reached`), because that would slow down single calls.
 """

@@ -12,6 +12,7 @@ from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of, operations
 from parallelz.serialize.module_state.assignments import Code
+from parallelz.serialize.module_state.engine_variables import EngineVariables
 from parallelz.serialize.module_state.reads import ModuleValue, values_read_by
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.structures.lru import LRU
@@ -31,9 +32,12 @@ class SentCode:
         Pairs such as ``("config", "N")``, for each ``config.N = 5`` in a cell or a push.
     called
         The names of the functions that cells call.
+    variables
+        What the called functions have set in modules.
     """
 
     def __init__(self) -> None:
+        self.variables = EngineVariables()
         self.assigned: set[tuple[str, str]] = set()
         self.called: set[str] = set()
         self._functions: LRU[int, FunctionType] = LRU(DEFINITIONS_MAX)  # by the id of the code
@@ -52,11 +56,13 @@ class SentCode:
             inner = inner.func
         if type(inner) is MethodType:
             inner = inner.__func__
-        if type(inner) is FunctionType:
-            if self._calls.get(id(inner.__code__)) is inner.__code__:
-                return
+        if type(inner) is not FunctionType:
+            self.add(function, values_read_by(function))
+            return
+        if self._calls.get(id(inner.__code__)) is not inner.__code__:
             self._calls.put(id(inner.__code__), inner.__code__)
-        self.add(function, values_read_by(function))
+            self.variables.learn(inner, self.add(function, values_read_by(function)))
+        self.variables.note_call(inner)
 
     def is_called(self, function: FunctionType) -> bool:
         """Return whether the client has called this function on engines directly.
@@ -67,8 +73,8 @@ class SentCode:
         """
         return id(function.__code__) in self._calls or function.__name__ in self.called
 
-    def add(self, function: object, values: Iterable[ModuleValue]) -> None:
-        """Record a callable that engines run, and the user's functions that it leads to.
+    def add(self, function: object, values: Iterable[ModuleValue]) -> list[FunctionType]:
+        """Record a callable that engines run, and return the user's functions that it leads to.
 
         `values` are the variables of modules that it reads, which may lead to further
         functions.
@@ -82,9 +88,11 @@ class SentCode:
         for base in {base for kind in kinds for base in kind.__mro__}:
             if is_own(base.__module__):
                 found += (vars(base)[name] for name in words & vars(base).keys())
-        for each in walk(tuple(found), is_carried=True):
-            if type(each) is FunctionType and is_own(each.__module__):
-                self._functions.put(id(each.__code__), _without_data(each))
+        parts = walk(tuple(found), is_carried=True)
+        functions = [k for k in parts if type(k) is FunctionType and is_own(k.__module__)]
+        for each in functions:
+            self._functions.put(id(each.__code__), _without_data(each))
+        return functions
 
     def functions(self) -> list[FunctionType]:
         """Return the user's functions that engines have run, as far as the client knows.

@@ -167,6 +167,11 @@ class UserModules:
         covered += [self.uploads[top].digest for top in (name, *uses) if top in self.uploads]
         return Bundle(name, digest_of(covered), uses, sources, self.uploads.get(name))
 
+    def reloaded_since(self, earlier: UserModules) -> list[str]:
+        """Return the modules that have been reloaded or patched since an earlier snapshot."""
+        before = earlier.sources
+        return [k for k, source in self.sources.items() if before.get(k, source) != source]
+
     def with_users(self, names: Iterable[str]) -> set[str]:
         """Return the user's modules in the packages of `names`, or in packages that use those.
 

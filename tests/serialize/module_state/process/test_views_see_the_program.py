@@ -72,6 +72,39 @@ PROGRAMS = {
             assert lv.apply_sync(lab.scaled, 1) == 1
         assert rc[:].map_sync(lambda _: vars(lab)["STE" + "PS"], [1]) == [1]
     """,
+    "a long list is measured again only when it has other items": """
+        from unittest import mock
+        from parallelz.serialize.module_state.packing import Packer
+        lab.ARCHIVE = [f"{n:1000}" for n in range(2000)]
+        with warns("too large"):
+            one(lab.archived)
+        with warns("too large"), mock.patch.object(Packer, "exceeds", side_effect=SystemExit):
+            one(lab.archived)
+        lab.ARCHIVE[:] = [each[-100:] for each in lab.ARCHIVE]
+        assert one(lab.archived) == (1, 2000)
+    """,
+    "a reload of a helper is reported if it undoes a direct call": """
+        import importlib, pathlib
+        pathlib.Path("rounding.py").touch()
+        pathlib.Path("meter.py").write_text(
+            "import rounding\\nGAIN = 1\\ndef read(x): return GAIN * x"
+        )
+        import meter, rounding
+        def set_gain(): meter.GAIN = 5
+        engine.apply_sync(set_gain)
+        importlib.reload(rounding)
+        assert one(lab.scaled) == 1
+        with warns("reload of rounding.*set_gain has put into meter.GAIN"):
+            assert one(meter.read) == 1
+        engine.apply_sync(set_gain)
+        assert one(meter.read) == 5
+        importlib.reload(rounding), importlib.reload(meter)
+        assert one(meter.read) == 1
+        executor = rc.executor(initializer=set_gain)
+        assert [*executor.map(meter.read, [1])] == [5]
+        importlib.reload(rounding)
+        assert [*executor.map(meter.read, [1])] == [5]
+    """,
     "each kind of change is noticed after a map without any": """
         from parallelz.client.wire.outgoing.view_changes import ViewChanges
         cell = "INNER.__closure__[0].cell_contents"

@@ -41,10 +41,14 @@ from parallelz.serialize.module_state.expected import expected_digests
 from parallelz.serialize.module_state.packing import Packer, Ranks, grouped
 from parallelz.serialize.module_state.patch import INCOMPLETE, Check, Patch, Rank, State
 from parallelz.serialize.module_state.program_code import ProgramCode
-from parallelz.serialize.module_state.reached import Reached
+from parallelz.serialize.module_state.reached import CONSTRUCTORS, Reached
 from parallelz.serialize.module_state.reads import some_rows_of
 from parallelz.serialize.module_state.sent_code import EngineWrites, SentCode
-from parallelz.serialize.module_state.withholding import Withheld, withheld_among
+from parallelz.serialize.module_state.withholding import (
+    Withheld,
+    is_registration,
+    withheld_among,
+)
 from parallelz.serialize.modules import user_modules
 from parallelz.system.imports import snapshots
 from parallelz.system.imports.places import ALL, ATOMS, ITEM
@@ -81,7 +85,7 @@ class ModuleChanges:
         linter: Linter,
     ) -> None:
         self._function, self._sequences, self.linter = function, sequences, linter
-        self._on_engines = EngineWrites(direct_code)
+        self._direct_code, self._on_engines = direct_code, EngineWrites(direct_code)
         sources = user_modules.current().sources
         current = snapshots.current()
         # A package that is too large to ship has snapshots, too.
@@ -111,6 +115,12 @@ class ModuleChanges:
             if self._missing:
                 self.linter.watch_calls(self._check_calls)
         return with_patch(definition, self._patch, self._parts)
+
+    def warn_of_reloads(self) -> None:
+        """Warn if the map reads what a direct call had set before engines lost their module."""
+        if self._direct_code.variables.has_lost_any():
+            for text in self._direct_code.variables.warnings_for(self._tasks):
+                warn_user(text, CorrectnessWarning)
 
     def for_cache(self) -> list[Change]:
         """Return the changes to the user's modules that a cached result's key must include.
@@ -324,7 +334,7 @@ class ModuleChanges:
         failed_labels: dict[Node, str] = {}
         for change, error in self._packer.errors_among(ranks).items():
             reason = f"it cannot be sent ({error})"
-            is_doubtful = not self._is_changed_by_use(change)
+            is_doubtful = not (self._is_changed_by_use(change) or self._is_of_trial(change))
             unsendable[change] = Withheld(reason, is_doubtful, is_checked=is_doubtful)
             failed_labels[change.node] = change.label
         for change in ranks:
@@ -343,6 +353,18 @@ class ModuleChanges:
         if not (is_edited_object or _is_of_third_party(change.node.value)):
             return False
         return not self._program.assigns(change)  # ``lab.templates.filters["si"] = si``
+
+    def _is_of_trial(self, change: Change) -> bool:
+        """Return whether what seems to be a registry has only the objects of a trial run.
+
+        The mapped `run` clears ``Agent.population``, and then fills it. That passes for a
+        registration if a method is named `run`, too.
+        """
+        writers, program = self._tasks.writers_of(change), self._program
+        if not (is_registration(change, self._tasks) and self._tasks.functions[0] in writers):
+            return False
+        classes = (loaders.called_name_of(k) for k in writers if k.__name__ in CONSTRUCTORS)
+        return program.has_tried_tasks and not any(map(program.mentions, classes))
 
     def _add_edits(self, sent: Ranks) -> State:
         """Pickle changes to the user's modules into the patch that engines apply for this map.

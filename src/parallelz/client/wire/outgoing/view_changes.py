@@ -7,6 +7,7 @@ saved nor cached leaves large data alone; the user gets a warning if a task need
 
 from __future__ import annotations
 
+import gc
 import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
@@ -23,6 +24,7 @@ from parallelz.serialize.module_state.patch import Rank
 from parallelz.serialize.module_state.reached import values_in
 from parallelz.serialize.module_state.sent_code import SentCode
 from parallelz.serialize.module_state.withholding import Withheld, is_registration
+from parallelz.serialize.modules.script import cells
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.system.imports import snapshots
 from parallelz.system.imports.baseline import Baseline
@@ -47,6 +49,7 @@ class ViewChanges(ModuleChanges):
 
     _unchanged: ClassVar[Baseline | None] = None  # from the latest map, if it had no changes
     _assigned: ClassVar[dict[tuple[str, Place], tuple[object, int]]] = {}  # see `Patch.serials`
+    _too_long: ClassVar[dict[str, object]] = {}  # by label; see `_exceeds_room`
 
     def __init__(
         self,
@@ -225,7 +228,7 @@ class ViewChanges(ModuleChanges):
             return False  # a contested value is not pickled
         is_read = any(self.is_read(k) or k.node in self._reached_nodes for k in ranks)
         if is_read or change.is_by_import or self._tasks.computes_names():
-            return self._packer.exceeds(ranks, self._room_bytes)
+            return self._exceeds_room(ranks)
         may_be_read = (
             self._may_matter(change)
             or self._program.may_leave_to_tasks(change.names[-1])
@@ -233,6 +236,25 @@ class ViewChanges(ModuleChanges):
             or any(change.label == k.label for k in self._at_imports)
         )
         return not (may_be_read and snapshots.is_small(values, PAYLOAD_BYTES_MAX))
+
+    def _exceeds_room(self, ranks: Ranks) -> bool:
+        """Return whether the pickle of the changes to one variable is too large.
+
+        Finding that out for 100,000 records takes 0.1 s. So a long container stays too large
+        while it has the same objects, until the next cell of a notebook.
+        """
+        change, *others = ranks
+        value = change.value
+        if others or not snapshots.is_long(value):
+            return self._packer.exceeds(ranks, self._room_bytes)
+        items = hash((*map(id, gc.get_referents(value)),))
+        state = items, self._room_bytes, len(cells())
+        if ViewChanges._too_long.get(change.label) != state:
+            if not self._packer.exceeds(ranks, self._room_bytes):
+                ViewChanges._too_long.pop(change.label, None)
+                return False
+            ViewChanges._too_long[change.label] = state
+        return True
 
     @cached_property
     def _reached_nodes(self) -> set[Node]:
