@@ -10,21 +10,27 @@ SILENT    it gives something else, and nothing says so
 
 outcomes.txt has a row for each project: its outcome in each release, and its *bar*, the best
 outcome so far. A project fails if it is below its bar. Where two releases truly conflict, lower
-the bar by hand and say why at the end of the row; such a bar must not be SILENT.
+the bar by hand and say why at the end of the row. If that bar is SILENT, docs/limits.md must
+have the case, and the row must say so.
 
-ratchet_parts.py composes most projects. The others are in written/.
+ratchet_parts.py composes most projects. The others are in written/. For each of those, a test
+also checks that a comment on each line changes nothing that its maps would send, check or warn
+of. That needs no workers, so it is quick.
 """
 
 import argparse
 import ast
 import collections
 import concurrent.futures
+import io
 import json
+import keyword
 import os
 import re
 import subprocess
 import sys
 import tempfile
+import tokenize
 from pathlib import Path
 
 import ratchet_parts
@@ -88,6 +94,26 @@ def all_projects():
     return projects
 
 
+def with_comments(text):
+    """Return source with a comment on each line, which seems to test and call its names."""
+    lines, names = text.splitlines(), []
+    for token in tokenize.generate_tokens(io.StringIO(text).readline):
+        if token.type == tokenize.NAME and not keyword.iskeyword(token.string):
+            names.append(token.string)
+        elif token.type in (tokenize.NEWLINE, tokenize.NL) and names:
+            prose = (f"{name} is not {name}, as {name}(1) shows" for name in names)
+            lines[token.start[0] - 1] += f"  # {'; '.join(prose)}"
+            names = []
+    return "\n".join([*lines, ""])
+
+
+def plans_of(projects, lanes=2):
+    """Return what each project's maps would send, check and warn of, for views and without."""
+    planned = {f"{name}.plan": files for name, files in projects.items()}
+    reports = _run_lanes(planned, sys.executable, lanes, "plan")
+    return {name.removesuffix(".plan"): report for name, report in reports}
+
+
 def names_a_variable(message, files):
     trees = [ast.parse(text) for name, text in files.items() if name.endswith(".py")]
     variables = {
@@ -109,7 +135,7 @@ def outcome_of(files, loop, mapped):
     return "warned" if has_warned else "SILENT"
 
 
-def _run_lane(projects, python):
+def _run_lane(projects, python, arguments):
     lines = [
         json.dumps({"name": name, "front": name.rpartition(".")[2], "files": files})
         for name, files in projects
@@ -117,7 +143,7 @@ def _run_lane(projects, python):
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "project").mkdir()
         done = subprocess.run(
-            [python, HERE / "ratchet_lane.py"],
+            [python, HERE / "ratchet_lane.py", *arguments],
             input="\n".join(lines),
             stdout=subprocess.PIPE,
             cwd=Path(folder, "project"),
@@ -128,18 +154,21 @@ def _run_lane(projects, python):
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def run(projects, python=sys.executable, lanes=2):
-    """Return the outcome of each project, and a text that shows what it has done."""
+def _run_lanes(projects, python, lanes, *arguments):
     shares = filter(None, ([*projects.items()][start::lanes] for start in range(lanes)))
     with concurrent.futures.ThreadPoolExecutor(lanes) as pool:
-        reports = [*pool.map(lambda share: _run_lane(share, python), shares)]
+        reports = pool.map(lambda share: _run_lane(share, python, arguments), shares)
+        return [each for report in reports for each in report]
+
+
+def run(projects, python=sys.executable, lanes=2):
+    """Return the outcome of each project, and a text that shows what it has done."""
     return {
         name: (
             outcome_of(projects[name], loop, mapped),
             f"loop: {loop['results']}\nmap:  {mapped['results']}\n{mapped['output']}",
         )
-        for report in reports
-        for name, loop, mapped in report
+        for name, loop, mapped in _run_lanes(projects, python, lanes)
     }
 
 

@@ -7,6 +7,8 @@ Starting Python and a cluster costs a second, so each program is a fork of this 
 has imported parallelz but not used it. Programs that connect to a cluster share its controller,
 and each gets a new engine. This file imports no neighbour, because a map would take that for a
 module of the user.
+
+With the argument `plan`, no task runs, and the results tell what the maps would send.
 """
 
 import atexit
@@ -43,11 +45,11 @@ FIRST_PROJECT = {
 
 
 class Program:
-    """The functions `pmap` and `collects` of one run of a project."""
+    """The functions `pmap`, `collects` and `directly` of one run of a project."""
 
     def __init__(self, project, is_loop):
         self.name, self.front, self.is_loop = project["name"], project["front"], is_loop
-        self.results = []
+        self.results, self.plans = [], []
         self.stack = contextlib.ExitStack()
 
     @functools.cached_property
@@ -69,9 +71,19 @@ class Program:
                 got = expected if self.is_loop else self.client[:].apply_sync(report)[0]
             self.results.append(got)
 
+    def directly(self, function, *arguments):
+        """Call a function on the engine, before the maps of a view or of `using`."""
+        if self.is_loop:
+            function(*arguments)
+        elif self.front != "plan":
+            self.client[:].apply_sync(function, *arguments)
+
     def _map(self, function, items):
         if self.is_loop:
             return [*map(function, items)]
+        if self.front == "plan":
+            self.plans += (plan_of(function, [*items], is_view) for is_view in (False, True))
+            return [*items]
         if self.front == "forks":
             return parallelz.map(function, items, n=1, progress=False)
         if self.front == "spawn":
@@ -86,10 +98,31 @@ class Program:
         ).get()
 
 
+def plan_of(function, items, is_view):
+    """Return the variables that a map would send, and the warnings that it may give."""
+    from parallelz.client.wire.outgoing.module_changes import ModuleChanges
+    from parallelz.client.wire.outgoing.view_changes import ViewChanges
+    from parallelz.options.map_mode import MapMode
+    from parallelz.pitfalls.linter import Linter
+    from parallelz.serialize.setups.engine_names import EngineNames
+
+    names = EngineNames()
+    arguments = function, [items], names.direct_code, Linter(names)
+    changes = ViewChanges(*arguments, MapMode()) if is_view else ModuleChanges(*arguments)
+    changes._fill_patch()
+    patch = changes._patch
+    return {
+        "sent": sorted(labels for _, labels in patch.edits.values()),
+        "checks": sorted((k.warning, k.digest is None, *k[4:]) for k in patch.checks),
+        "warnings": [*changes._warnings_for(changes._tasks)],
+    }
+
+
 def run_main(project, is_loop):
     """Run main.py as this process's script, and return what it did."""
     program = Program(project, is_loop)
     vars(builtins).update(pmap=program.pmap, collects=program.collects, RESULTS=program.results)
+    vars(builtins).update(directly=program.directly)
     main = sys.modules["__main__"] = types.ModuleType("__main__")
     main.__file__ = os.path.abspath("main.py")
     sys.argv = ["main.py"]
@@ -102,7 +135,8 @@ def run_main(project, is_loop):
         error = str(getattr(raised, "evalue", raised))  # a traceback would quote any variable
     atexit._run_exitfuncs()
     imported = [name for name in sys.modules if name.startswith("parallelz.")]
-    return {"results": repr(program.results), "error": error, "imported": imported}
+    results = repr(program.plans or program.results)
+    return {"results": results, "error": error, "imported": imported}
 
 
 def lay_out(files):
@@ -173,11 +207,24 @@ def run_projects():
                 assert cluster.stdout.readline(), "the cluster has ended"
 
 
+def plan_projects():
+    import numpy  # noqa: F401 - once, instead of in each program
+
+    projects = [json.loads(line) for line in sys.stdin]
+    for name in run_in_fork(FIRST_PROJECT | {"front": "plan"}, is_loop=False)["imported"]:
+        importlib.import_module(name)
+    gc.freeze()
+    for project in projects:
+        print(json.dumps([project["name"], run_in_fork(project, is_loop=False)]), flush=True)
+
+
 if __name__ == "__main__":
     THIS_MODULE = sys.modules["__main__"]  # it stays alive when a program takes its name
     __name__ = "lane"  # a map takes the nearest frame of `__main__` for the user's script
     sys.path[0] = os.getcwd()
     if sys.argv[1:] == ["cluster"]:
         keep_cluster()
+    elif sys.argv[1:] == ["plan"]:
+        plan_projects()
     else:
         run_projects()

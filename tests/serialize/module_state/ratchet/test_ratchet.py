@@ -11,7 +11,7 @@ def test_each_project_has_a_row():
     assert rows == projects, "add the rows of new projects with `ratchet.py --raise-bars NAME`"
 
 
-def test_a_bar_below_a_release_has_a_reason_and_is_not_silent():
+def test_a_bar_below_a_release_has_a_reason_and_is_silent_only_as_a_limit():
     table = ratchet.read_table()
     releases = ratchet.releases_in(table)
     lowered = {
@@ -20,7 +20,8 @@ def test_a_bar_below_a_release_has_a_reason_and_is_not_silent():
         if any(ratchet.is_worse(row["bar"], row[release]) for release in releases)
     }
     assert [name for name, row in lowered.items() if not row["why"]] == []
-    assert [name for name, row in lowered.items() if row["bar"] == "SILENT"] == []
+    silent = {name: row["why"] for name, row in lowered.items() if row["bar"] == "SILENT"}
+    assert [name for name, why in silent.items() if "docs/limits.md" not in why] == []
 
 
 @pytest.mark.parametrize(
@@ -53,3 +54,23 @@ def test_no_project_is_below_its_bar():
         if ratchet.is_worse(outcome, table[name]["bar"])
     ]
     assert not worse, "\n".join([*worse, "`ratchet.py --show NAME` repeats one project"])
+
+
+@pytest.mark.extended
+@pytest.mark.process
+@pytest.mark.linux(reason="its programs are forks")
+@pytest.mark.timeout(600)
+def test_comments_change_nothing_that_a_map_would_do():
+    projects = ratchet.all_projects().items()
+    plain = {name.rpartition(".")[0]: files for name, files in projects if "/" in name}
+    commented = {
+        f"{name} with comments": {
+            file: ratchet.with_comments(text) if file.endswith(".py") else text
+            for file, text in files.items()
+        }
+        for name, files in plain.items()
+    }
+    plans = ratchet.plans_of(plain | commented)
+    assert [name for name in plain if "'sent'" not in str(plans[name]["results"])] == []
+    without = {name: plans[name]["results"] for name in plain}
+    assert {name: plans[f"{name} with comments"]["results"] for name in plain} == without
