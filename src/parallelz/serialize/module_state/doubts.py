@@ -16,6 +16,7 @@ from parallelz.serialize.module_state.loaders import (
     callers_of,
     is_loaded_in_place,
     is_loaded_on_demand,
+    is_singleton,
 )
 from parallelz.serialize.module_state.patch import LACKING, Check
 from parallelz.serialize.module_state.program_code import ProgramCode, parameters_of
@@ -65,7 +66,8 @@ class Doubts:
         is_loaded = not why.is_doubtful and self._may_be_chosen_by_call(change)
         if change.place == ALL and ITEM in change.node.tables and not is_loaded:
             return True  # the order of the keys, which have checks of their own
-        is_compared = (why.is_doubtful or is_loaded) and self._is_comparable(change)
+        is_built = not (why.is_doubtful or is_loaded) and self._may_be_built_by_helper(change)
+        is_compared = (why.is_doubtful or is_loaded or is_built) and self._is_comparable(change)
         place = change.place
         digest = digest_at(change.node.value, place) if is_compared else None
         if digest is None and why.is_doubtful:
@@ -81,6 +83,8 @@ class Doubts:
             if not is_variable(change):  # the entries of a memo depend on the items
                 place = ALL
         is_on_demand = (why.may_wait or is_loaded) and self._is_loaded_on_demand(change)
+        if is_built and not self._may_be_needed(change):
+            is_on_demand = True  # only another value is a fault
         warning = warning_for(change.label, reason)
         self.checks[Check(change.node.path, place, digest, warning, is_on_demand)] = None
         self.paths.add(change.path)
@@ -114,9 +118,8 @@ class Doubts:
     def _may_be_chosen_by_call(self, change: Change) -> bool:
         """Return whether the program may have given a loader other arguments than tasks do.
 
-        That is ``Source("mine")``, a ``load("mine.npy")`` that fills a container, or a
-        ``build_config(argv)`` whose helper sets a singleton. All are too vague for a warning,
-        unless an engine sees another value.
+        That is ``Source("mine")``, or a ``load("mine.npy")`` that fills a container. Both are
+        too vague for a warning, unless an engine sees another value.
         """
         program, writers = self._program, self._tasks.writers_of(change)
         if not is_variable(change):
@@ -125,13 +128,17 @@ class Doubts:
                 and is_loaded_in_place(change, self._changes, self._tasks)
                 and any(map(program.passes_arguments, filter(program.calls, writers)))
             )
-        helpers = callers_of([*filter(parameters_of, writers)], self._tasks)
-        called = filter(program.calls, helpers)
-        if change.old is None and any(map(program.passes_arguments, called)):
-            return True
         constructors = (k for k in writers if k.__name__ in CONSTRUCTORS and parameters_of(k))
         is_called = any(program.mentions(called_name_of(k)) for k in constructors)
         return is_called and self._is_loaded_on_demand(change)
+
+    def _may_be_built_by_helper(self, change: Change) -> bool:
+        """Return whether a call such as ``build_config(argv)`` may have set a singleton."""
+        if not is_singleton(change, self._changes, self._tasks):
+            return False
+        writers = [*filter(parameters_of, self._tasks.writers_of(change))]
+        called = filter(self._program.calls, callers_of(writers, self._tasks))
+        return any(map(self._program.passes_arguments, called))
 
     def _path_beside(self, handle: Change) -> Change | None:
         """Return the string that describes a handle, as after ``connect("runs.db")``."""

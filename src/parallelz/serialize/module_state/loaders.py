@@ -88,6 +88,18 @@ def is_loaded_in_place(data: Change, changes: Collection[Change], tasks: Code) -
     return is_used and _has_tested_mark(data, changes, tasks)
 
 
+def is_singleton(data: Change, changes: Collection[Change], tasks: Code) -> bool:
+    """Return whether tasks build a variable only while it is None, and so keep the first value.
+
+    With a mark beside it, as in ``if _model is None or _name != name``, they choose their own.
+    """
+    if not (is_variable(data) and data.old is None):
+        return False
+    callers = Code(callers_of(tasks.writers_of(data), tasks))
+    others = (k for k in by_name(changes, tasks) if k.label != data.label)
+    return _is_tested(data, callers.functions) and not any(map(callers.writers_of, others))
+
+
 def _has_tested_mark(data: Change, changes: Collection[Change], tasks: Code) -> bool:
     loaders = Code(tasks.writers_of(data))
     callers = callers_of(loaders.functions, tasks)
