@@ -714,6 +714,44 @@ def test_max_runtime_does_not_count_the_wait_for_data() -> None:
     assert [type(action) for action in play(Tick())].count(StopTask) == 1
 
 
+def with_timed_tasks(limit_s: float) -> Play:
+    """Return a play whose engine has got tasks from 1 on, which are known to be short."""
+    play = Play(1)
+    play(submit(0))
+    play.finish(0, 0, duration_s=0.001)
+    options = TaskOptions(max_runtime_s=limit_s)
+    play(msgspec.structs.replace(submit_map(1, 200), options=options))
+    return play
+
+
+def stopped(actions: list[Action]) -> list[str]:
+    return [action.task_id for action in actions if isinstance(action, StopTask)]
+
+
+@pytest.mark.parametrize(("limit_s", "counts"), [(0.5, range(1, 2)), (60.0, range(50, 201))])
+def test_short_tasks_share_a_batch_unless_their_limit_is_short(limit_s, counts) -> None:
+    (engine,) = with_timed_tasks(limit_s).scheduler.roster.engines.values()
+    assert engine.current.count in counts
+
+
+def test_a_task_in_a_batch_with_a_time_limit_can_be_cancelled() -> None:
+    play = with_timed_tasks(60.0)
+    assert stopped(play(CancelTasks(1, [task(n) for n in range(1, 201)], 1.0))) == [task(1)]
+
+
+@pytest.mark.parametrize("finished_count", [0, 3])
+def test_only_the_running_task_of_a_batch_times_out(finished_count) -> None:
+    play = with_timed_tasks(60.0)
+    play.now_s += 61
+    assert stopped(play(Tick(), NOBODY)) == [task(1)]
+    play.now_s += 3
+    assert KillEngine in map(type, play(Tick(), NOBODY))
+    for number in range(1, 1 + finished_count):  # the task behind them has held the GIL
+        assert ended(play.finish(number, 0)) == [(number, "ok")]
+    lost = play(lose(0, started_count=2 + finished_count), NOBODY)
+    assert ended(lost) == [(1 + finished_count, "timeout")]
+
+
 def test_each_task_of_a_long_batch_is_remembered_also_if_one_ends_again() -> None:
     ends = EndedTasks()
     ends.add(0, EngineId(3), ok=True, count=3000)

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from parallelz.core import credit
-from parallelz.core.batch import Batch, Chain
+from parallelz.core.batch import Batch, Chain, has_short_limit
 from parallelz.core.credit import MOMENT_S, PERIOD_MIN_S, PLACED_COUNT_MAX, PREFETCH_S
 from parallelz.core.events import Warn
 from parallelz.core.fairness import FairQueue, Shares
@@ -77,6 +77,7 @@ class Engine:
         # The last task that it reported as started when asked to return it.
         self.kept_id: TaskId | None = None
         self.cancel_grace_s = 0.0  # for its cancelled stock; see `stopping.follow_up`
+        self.overrun_limit_s = 0.0  # the `max_runtime` for which it is being killed
         self.failed_for: set[SessionId] = set()  # clients told that an initializer failed here
         self.may_be_needed = False  # a task was for it; see `EngineLoad`
         self.since_s = 0.0  # when the first task in `placed` moved to that position
@@ -600,8 +601,7 @@ class Roster:
         busy_count = len(self.engines) - self.idle_count
         pace_s = credit.pace_s(busy_count + min(taker_count, waiting_count + following_count))
         credit_s, period_s = PREFETCH_S, credit.period_s(pace_s)
-        # The time limit of a task counts from the report of the one before.
-        is_timed = batch.options is not None and batch.options.max_runtime_s > 0
+        is_timed = has_short_limit(batch.options, period_s)
         is_short = 2 * task_s <= period_s and not (is_piped or is_timed)
         if is_short and (batch.count > 1 or engine.credit_s > PREFETCH_S):
             each_s = task_s / engine_count

@@ -9,6 +9,7 @@ from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
 from parallelz.core.events import EnginePaused, KillEngine, StopTask
+from parallelz.core.hosts import options_of
 from parallelz.core.roster import Engine
 from parallelz.core.task import ENDED, Stop
 from parallelz.ids import EngineId, SessionId, TaskId, TaskSpan, spans_of
@@ -188,7 +189,7 @@ def follow_up(board: Board, engine: Engine, kept: Sequence[TaskId] = ()) -> None
         if (
             batch is not None
             and (batch.stop, batch.engine_id) == (Stop.CANCEL, engine.id)
-            and task_id not in board.alarms.by_task
+            and Alarm.KILL not in board.alarms.by_task.get(task_id, ())
         ):
             _order_stop(board, board.tasks.alone(batch, task_id), engine, engine.cancel_grace_s)
 
@@ -263,6 +264,19 @@ def kill(board: Board, task: Batch) -> None:
         what = "ran too long" if task.stop is Stop.OVERRUN else "was cancelled"
         reason = f"killed, as its task {task.name} {what} and did not stop"
         board.actions.append(KillEngine(engine.id, reason))
+        if task.stop is Stop.OVERRUN:
+            engine.overrun_limit_s = options_of(task).max_runtime_s
+
+
+def blame_overrun(running: Batch, engine: Engine) -> None:
+    """Mark the last task of a lost engine as overdue, if a time limit has killed the engine.
+
+    A task that holds the GIL also holds up the results before it, so an earlier task was
+    suspected until those were recovered.
+    """
+    limit_s = options_of(running).max_runtime_s
+    if running.stop is Stop.NO and 0 < limit_s <= engine.overrun_limit_s:
+        running.ask_to_stop(Stop.OVERRUN)
 
 
 def _bound_for(batch: Batch, engine_ids: Container[EngineId]) -> bool:
