@@ -25,6 +25,7 @@ def test_many_calls_that_look_long_for_changes_are_told_of_once(
         sent.of(main["work"])
     (told,) = recwarn.list
     assert "each call of work takes" in str(told.message)
+    assert "array.flags.writeable = False" in str(told.message)
 
 
 def test_a_loop_that_compares_a_large_dictionary_is_told_its_name(

@@ -329,7 +329,8 @@ class Definitions:
                 f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
                 f" reads large global values{names and f' ({names})'}, and parallelz looks"
                 " whether you have changed them. A map looks only once: use map_async(f, items)"
-                " or executor.map(f, items). docs/functions.md says what else helps",
+                " or executor.map(f, items). To skip a numpy array, freeze it with"
+                " array.flags.writeable = False. docs/functions.md says what else helps",
                 PerformanceWarning,
             )
 
