@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from benchmarks import arguments
+from benchmarks import arguments, forms
 from benchmarks.whole import JOBS, QUANTITIES, SCRIPTS_DIR, Cell, compare, main, render
 
 needs_linux = pytest.mark.linux(reason="memory is read from /proc")
@@ -56,6 +56,19 @@ def test_each_script_is_a_job():
 def test_a_map_with_data_agrees_with_its_loop():
     row = arguments.compare("dictionary", ["loop", "map, copy=False"], 1, 120)
     assert all(0 < cell.median("call_s") < cell.median("time_s") for cell in row.values())
+
+
+def test_a_form_is_compared_with_its_best_peer():
+    times_s = {"loop": 1, "multiprocessing": 8, "joblib": 2, "parallelz": 3}
+    row = {system: cell(time_s) for system, time_s in times_s.items()}
+    assert forms.render({"file": row}).splitlines()[2].endswith("| 1.5 |")
+
+
+@needs_linux
+@pytest.mark.extended
+def test_a_lazy_map_agrees_with_its_loop(capsys):
+    forms.main(["--jobs", "endless", "--rounds", "1"])
+    assert "| a search in `itertools.count()` | " in capsys.readouterr().out
 
 
 @needs_linux
