@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
-import operator
-import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from parallelz.client.maps.arguments import length_of
+from parallelz.client.maps.spare_items import spare_count
 from parallelz.client.results.held import buffer_bytes
 from parallelz.client.results.task_group import TaskRef
 from parallelz.serialize.lazy_input.passive import are_in_memory
@@ -96,19 +93,5 @@ class Backlog:
         return unfinished < UNFINISHED_PER_ENGINE * engine_count
 
     def spare_count(self, read_count: int) -> int:
-        """Return how many more items may be read early, after `read_count` have been read.
-
-        Only items that are known to exist count, so a generator gives 0. The loop over the
-        results may be feeding that generator, which would end too soon or block if it were read
-        early.
-        """
-        return min(_left_in(each, read_count) for each in self._sequences)
-
-
-def _left_in(source: Iterable[object], read_count: int) -> int:
-    if (length := length_of(source)) is not None:
-        return length - read_count
-    if not isinstance(source, Iterator):
-        return 0
-    is_endless = type(source) in (itertools.count, itertools.repeat)
-    return operator.length_hint(source, sys.maxsize if is_endless else 0)
+        """Return how many more items may be read early, after `read_count` have been read."""
+        return spare_count(self._sequences, read_count)

@@ -30,6 +30,7 @@ from parallelz.client.maps.partition import (
     numbering_items,
 )
 from parallelz.client.maps.seeds import Streams
+from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, notes_on
 from parallelz.client.results.held import (
@@ -247,6 +248,10 @@ class LazyMapIterator(ResultIterator):
         self._limit = limit
         self._is_ordered = ordered
         self._returns_exceptions, self._may_group = feed.return_exceptions, feed.may_group
+        self._is_timed = feed.may_group  # whether `_note_pace` sees each task
+        self._spare_count: Callable[[int], int] = lambda _: STEP_MAX
+        self._work_s = 0.0  # what the tasks and their data have taken, if `_is_timed`
+        self._reading_s = 0.0  # for reading and submitting the input
         self._is_short = feed.is_short
         self._is_plain = feed.chunksize == 1 and not (feed.return_exceptions or at_result)
         self._at_result, self._at_end = at_result, at_end
@@ -367,6 +372,32 @@ class LazyMapIterator(ResultIterator):
         for number, (group, place) in self._pending.items():
             backlog.add(number, (group.submission, place))
 
+    def _send_together(self, sequences: Sequence[Iterable[object]]) -> None:
+        """Time the tasks, and submit quick ones together also for files and plain iterators.
+
+        The window grows only over the spare items of the map's `sequences`, so a generator
+        keeps its small one.
+        """
+        self._is_timed = True
+        if self._feed is not None and all(map(is_quick_to_read, sequences)):
+            self._may_group = self._feed.may_group = True
+            self._spare_count = partial(spare_count, sequences)
+
+    def _next_batch(self) -> list[ResultValue]:
+        """Like `next`, but also return the rest of a chunk, or of a step's arrived results.
+
+        No error or output lies between them, and no input is read after the first.
+        """
+        batch = [next(self), *reversed(self._items)]
+        self._items = []
+        while len(batch) < self._step and self._has_next():
+            group, place = self._pending[self._next_number()]
+            if group.sliced.around(place) is None:
+                break
+            self._take_next(is_argument=False)
+            batch.append(self._items.pop())
+        return batch
+
     def _is_exhausted(self) -> bool:
         """Return whether the map has nothing more to deliver, neither a result nor an error.
 
@@ -418,11 +449,14 @@ class LazyMapIterator(ResultIterator):
 
         Stop early when a result is ready, so that a slow input does not delay it.
         """
-        limit = self._limit(step := int(self._step))
+        limit = self._limit(step := int(self._step) if self._may_group else 1)
         step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)
         step = step if self._may_group else 1
         while self._feed is not None and len(self._pending) + step <= limit:
-            self._read(self._feed, step)
+            count = min(step, self._spare_count(self._feed.item_count)) if step > 1 else 1
+            if count < 1 and len(self._pending) >= self._limit(1):
+                return  # the loop may yet add items, so look for the end as late as possible
+            self._read(self._feed, max(count, 1))
             if limit < math.inf and self._has_next():
                 return
 
@@ -432,12 +466,13 @@ class LazyMapIterator(ResultIterator):
             group = feed.submit_next(count)
         except Exception as error:  # noqa: BLE001 - the user's input may raise anything
             group = Failed(error)
+        self._reading_s += (took_s := time.monotonic() - began_s)
         if not isinstance(group, Group):
             self._feed, self._error = None, None if group is None else group.error
             return
         self._is_kept = is_kept(group.submission)
         first, places = group.first_item, range(len(group.lengths))
-        if time.monotonic() - began_s > STEP_S / STEP_MAX * len(places):  # large arguments
+        if took_s > STEP_S / STEP_MAX * len(places):  # large arguments
             self._step = max(self._step / 2, 1.0)
         for place in places:
             self._pending[first + place] = (group, place)
@@ -495,7 +530,7 @@ class LazyMapIterator(ResultIterator):
         group, place = self._pending[number]
         if self._at_result is not None:
             self._at_result(group.submission, place)
-        if self._may_group:
+        if self._is_timed:
             self._note_pace(group.submission, place)
         task = (group.submission, place)
         items: list[ResultValue] | Failed
@@ -531,6 +566,7 @@ class LazyMapIterator(ResultIterator):
         if answer.buffers:  # kept ones take room on their hosts
             nbytes = STEP_BYTES if self._is_kept else buffer_bytes((submission, place))
             share = max(share, nbytes / STEP_BYTES)
+        self._work_s += (share + submission.argument_bytes / STEP_BYTES) * STEP_S
         # One slow task means little, because its process may have paused.
         self._share += (min(share, 1.0) - self._share) / 8
         if answer.status != "ok" or (answer.buffers and share >= 1):

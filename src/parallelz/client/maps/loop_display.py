@@ -36,10 +36,10 @@ class LoopDisplay:
         if bar is not None:
             bar.hide()
 
-    def count_result(self) -> None:
-        """Advance the progress bar by one result, and hide it, as the loop may print next."""
+    def count_results(self, count: int) -> None:
+        """Advance the progress bar by `count`, and hide it, as the loop may print next."""
         if self._bar is not None:
-            self._bar.done += 1
+            self._bar.done += count
             self._update_if_due()
             self._bar.hide()
 

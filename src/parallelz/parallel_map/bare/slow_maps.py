@@ -21,6 +21,8 @@ SHORT_TASK_S = 50e-6
 """If a task needs more processor time, that is due to its data, and chunks do not help."""
 
 SAMPLE_S = 0.5
+SAMPLE_COUNT = 500
+WAITING_SHARE_MIN = 1 / 3
 FUNCTION_SHARE_MAX = 0.5
 RECEIVING_SHARE_MIN = 0.8
 
@@ -81,6 +83,33 @@ def suggest_chunks(function_name: str, item_count: int, worker_count: int) -> No
         f"The calls of {function_name} are so short that this map spends most of its time on"
         f" handling them one by one. Pass chunksize={chunksize}, or use a plain loop.",
     )
+
+
+class ShortLazyTasks:
+    """In the program, finds out whether a lazy map waits longer than its tasks take.
+
+    It judges samples of `SAMPLE_COUNT` results, and none suffices alone, because the map may
+    have waited for workers. `tell` is called if `suggest_chunks` applies.
+    """
+
+    def __init__(self, tell: Callable[[], object]) -> None:
+        self._tell = tell
+        self._count, self._lost_s = 0, 0.0
+        self._began_s, self._waited_s, self._work_s = time.monotonic(), 0.0, 0.0
+
+    def add(self, count: int, waited_s: float, work_s: float) -> None:
+        """Note `count` results; `waited_s` leaves out the input and the body of the loop."""
+        self._count += count
+        self._waited_s += waited_s
+        self._work_s += work_s
+        if self._count < SAMPLE_COUNT:
+            return
+        now_s = time.monotonic()
+        if self._waited_s > max(self._work_s, WAITING_SHARE_MIN * (now_s - self._began_s)):
+            self._lost_s += min(self._waited_s, SAMPLE_S)
+            if self._lost_s > SLOW_S:
+                self._tell()
+        self._count, self._began_s, self._waited_s, self._work_s = 0, now_s, 0.0, 0.0
 
 
 class Receiving:

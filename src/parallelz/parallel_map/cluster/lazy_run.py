@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import itertools
+import time
 from collections.abc import (
     Generator,
     Iterator,
@@ -17,11 +17,11 @@ from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.wire.outgoing.slicing import known_count
 from parallelz.errors import ParallelzError, is_parallelz_error
+from parallelz.parallel_map.bare.slow_maps import ShortLazyTasks, suggest_chunks
 from parallelz.parallel_map.cluster.choice import ClusterChoice
 from parallelz.parallel_map.cluster.ending import end_map
 from parallelz.parallel_map.cluster.workers import Workers
 from parallelz.parallel_map.destination import Destination
-from parallelz.parallel_map.map_call import MapCall
 from parallelz.pitfalls.linter import check_results
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.functions.cache import name_of
@@ -49,6 +49,8 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
             strict=bool(call.strict),
         )
         shown.callback(_close, results, workers)
+        if call.chunksize is None and not workers.view.cache:
+            results._send_together(call.sequences)
         if is_ordered:
             backlog = Backlog(
                 workers.view.__len__, call.sequences, ends_at_error=not call.return_exceptions
@@ -63,16 +65,20 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
         display = LoopDisplay(workers.connection, results, bar)
         shown.callback(display.finish)
         with suppress(GeneratorExit):  # leaving the loop is no error
-            yield from _hand_over(None, workers)
-            has_values = False
-            for number, value in enumerate(_values(call, results, workers), 1):
-                has_values |= value is not None
-                display.count_result()
-                choice.lost_forks.explain([value])
-                if number == count and results._is_exhausted():
-                    last.append(with_writable_arrays(value))
-                else:
-                    yield from _hand_over(with_writable_arrays(value), workers)
+            yield from _hand_over([None], workers)
+            has_values, number = False, 0
+            for batch in _batches(destination, results, workers):
+                has_values = has_values or any(each is not None for each in batch)
+                number += len(batch)
+                display.count_results(len(batch))
+                choice.lost_forks.explain(batch)
+                with_writable_arrays(batch)
+                final = [batch.pop()] if number == count else []
+                yield from _hand_over(batch, workers)
+                if final and results._is_exhausted():
+                    last = final
+                elif final:
+                    yield from _hand_over(final, workers)
             if (
                 not call.copy
                 and are_in_memory(call.sequences)
@@ -88,21 +94,36 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
     yield from last
 
 
-def _values(call: MapCall, results: LazyMapIterator, workers: Workers) -> Iterator[object]:
-    """Yield a lazy map's results; at an error or Ctrl-C, cancel the map and raise it.
+def _batches(
+    destination: Destination, results: LazyMapIterator, workers: Workers
+) -> Iterator[list[object]]:
+    """Yield a lazy map's results in lists; at an error or Ctrl-C, cancel the map and raise it.
 
     If an item in a chunk fails, the results of the chunk's earlier items are yielded first.
     """
+    call = destination.call
+    short_tasks = ShortLazyTasks(
+        lambda: suggest_chunks(name_of(call.f), destination.count, len(workers.view))
+    )
     try:
-        yield from itertools.chain(results)  # which hides its `close`
+        while True:
+            began_s, results._reading_s, results._work_s = time.monotonic(), 0.0, 0.0
+            batch = results._next_batch()
+            if results._is_timed:
+                waited_s = time.monotonic() - began_s - results._reading_s
+                short_tasks.add(len(batch), waited_s, results._work_s)
+            yield batch
+    except StopIteration:
+        return
     except (Exception, KeyboardInterrupt) as error:
         end_map(error, workers, results._unfinished, call.sequences)
-        yield from take_earlier_values(error)
+        if earlier := take_earlier_values(error):
+            yield earlier
         raise
 
 
-def _hand_over(value: object, workers: Workers) -> Iterator[object]:
-    """Yield one result of `imap` to the user's loop, and ignore that loop's use of files.
+def _hand_over(batch: list[object], workers: Workers) -> Iterator[object]:
+    """Move results of `imap` from `batch` to the user's loop; ignore that loop's use of files.
 
     Forked workers share the program's open files, which are watched in order to warn of tasks
     that misuse them. This issues such warnings before it yields. What the body of the loop then
@@ -111,8 +132,14 @@ def _hand_over(value: object, workers: Workers) -> Iterator[object]:
     files = workers.files
     for text in files.warnings() if files else ():
         warn_user(text, CorrectnessWarning)
+    # A full buffer may end within a line, and the line of a task must not land there.
+    shared = files if files and any(files._order._writers) else None
+    batch.reverse()
     try:
-        yield value
+        while batch:
+            yield batch.pop()
+            if shared:
+                shared.resume()
     finally:
         if files:
             files.resume()

@@ -1,0 +1,64 @@
+"""Tells which items of its input a lazy map may read early.
+
+The loop over the results may be feeding that input, which would end too soon or block if it
+were read early. So only *spare* items are: those that are known to exist already.
+"""
+
+from __future__ import annotations
+
+import io
+import itertools
+import operator
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from parallelz.client.maps.arguments import length_of
+from parallelz.serialize.lazy_input.passive import are_in_memory, is_passive
+from parallelz.system.files.lines_ahead import count_lines_ahead
+
+_FILES = (io.TextIOWrapper, io.BufferedReader)
+_NEVER_FED = (
+    itertools.count,
+    itertools.repeat,
+    itertools.product,
+    itertools.permutations,
+    itertools.combinations,
+    itertools.combinations_with_replacement,
+)
+
+
+def spare_count(sequences: Sequence[Iterable[object]], read_count: int) -> int:
+    """Return how many more items may be read early, after `read_count` have been read.
+
+    >>> spare_count(["abc", itertools.count()], 1), spare_count([(k for k in "abc")], 1)
+    (2, 0)
+    """
+    return min(_left_in(each, read_count) for each in sequences)
+
+
+def is_quick_to_read(source: Any) -> bool:  # noqa: ANN401 - any iterable
+    """Return whether reading the spare items of an input neither waits nor changes any."""
+    if parts := _parts_of(source):
+        return all(map(is_quick_to_read, parts))
+    is_built_in = type(source).__module__ in ("builtins", "itertools") and is_passive(source)
+    return is_built_in or type(source) in _FILES or are_in_memory([source])
+
+
+def _left_in(source: Any, read_count: int) -> int:  # noqa: ANN401 - any iterable
+    if (length := length_of(source)) is not None:
+        return length - read_count
+    if parts := _parts_of(source):
+        return spare_count(parts, read_count) // len(parts)  # as in ``zip(lines, lines)``
+    if type(source) in _FILES:
+        return count_lines_ahead(source)
+    if not isinstance(source, Iterator):
+        return 0
+    return operator.length_hint(source, sys.maxsize if type(source) in _NEVER_FED else 0)
+
+
+def _parts_of(source: Any) -> Sequence[Iterator[object]]:  # noqa: ANN401 - any iterable
+    """Return the iterators behind a `zip` or an `enumerate`; none for any other input."""
+    if type(source) not in (zip, enumerate):
+        return ()
+    return [each for each in source.__reduce__()[1] if isinstance(each, Iterator)]

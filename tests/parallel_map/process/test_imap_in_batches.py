@@ -1,0 +1,166 @@
+"""`parallelz.imap` reads quick items and hands out their results in batches, unnoticed."""
+
+import functools
+import gzip
+import itertools
+import os
+import threading
+import time
+
+import pytest
+
+import parallelz
+from parallelz.client.maps import imap
+from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
+from parallelz.parallel_map.bare import slow_maps
+from parallelz.system.unsharing.files import OpenFiles
+
+pytestmark = pytest.mark.process
+needs_forks = pytest.mark.linux(reason="only forks share the program's files")
+needs_pread = pytest.mark.skipif(not hasattr(os, "pread"), reason="files are read line by line")
+quiet_imap = functools.partial(parallelz.imap, n=2, progress=False)
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    with parallelz.Cluster(n=2, store="none", profile_dir=tmp_path_factory.mktemp("p")) as rc:
+        yield rc
+
+
+@pytest.fixture
+def quick_tasks(client, monkeypatch):
+    """Run maps on the module's cluster, where all tasks count as quick on any machine."""
+    monkeypatch.setattr(imap, "STEP_S", 1e6)
+    with parallelz.using(client):
+        yield
+
+
+@pytest.fixture
+def numbers(tmp_path):
+    (path := tmp_path / "numbers.txt").write_text("".join(f"{k:99}\n" for k in range(2000)))
+    with path.open() as file:
+        yield file
+
+
+@pytest.mark.usefixtures("quick_tasks")
+@pytest.mark.parametrize(
+    ("input_of", "ahead"),
+    [
+        pytest.param(lambda file: file, range(9, 129), marks=needs_pread, id="file"),
+        pytest.param(lambda _: itertools.count(), range(9, 129), id="count"),
+        pytest.param(lambda _: iter(range(2000)), range(9, 129), id="iterator"),
+        pytest.param(lambda file: (line for line in file), range(9), id="generator"),
+    ],
+)
+def test_only_spare_items_are_read_far_ahead(numbers, input_of, ahead):
+    items = input_of(numbers)
+    with quiet_imap(int, items) as results:
+        assert [*itertools.islice(results, 900)] == [*range(900)]
+    assert int(next(items)) - 900 in ahead
+
+
+@needs_pread
+def test_pipes_compressed_files_and_generators_have_no_spare_items(numbers, tmp_path):
+    (packed := tmp_path / "numbers.gz").write_bytes(gzip.compress(b"1\n" * 99))
+    reader, writer = os.pipe()
+    with open(reader) as pipe, open(writer, "w"), gzip.open(packed, "rt") as unpacked:
+        for items in (pipe, unpacked, enumerate(line for line in numbers)):
+            assert spare_count([items], 0) == 0
+    assert spare_count([enumerate(numbers)], 0) > 500
+    assert int(next(numbers)) == 0
+    assert spare_count([zip(*[iter(range(10))] * 2, strict=True)], 0) == 5
+    assert not is_quick_to_read(enumerate(map(abs, [1])))
+
+
+@pytest.mark.usefixtures("quick_tasks")
+@pytest.mark.parametrize("ordered", [True, False])
+@pytest.mark.parametrize("input_of", [lambda todo: todo, iter, lambda todo: (k for k in todo)])
+def test_a_loop_that_feeds_its_list_gets_all_items(input_of, ordered):
+    todo, visited = [*range(12)], []
+    for page in quiet_imap(abs, input_of(todo), ordered=ordered):
+        visited.append(page)
+        todo += [len(todo)] * (len(todo) < 600)
+    assert sorted(visited) == [*range(600)]
+
+
+@pytest.mark.usefixtures("quick_tasks")
+def test_a_loop_that_feeds_its_file_gets_all_lines(numbers):
+    visited = []
+    with open(numbers.name, "a", buffering=1) as more:
+        for page in quiet_imap(int, numbers):
+            visited.append(page)
+            more.write(f"{page + 12}\n" * (1988 <= page < 2288))
+    assert visited == [*range(2300)]
+
+
+@pytest.mark.usefixtures("quick_tasks")
+@pytest.mark.parametrize("chunksize", [None, 64])
+@pytest.mark.parametrize(
+    ("bad", "error"), [("x", ValueError), (threading.Lock(), parallelz.SerializationError)]
+)
+def test_an_error_comes_at_its_item(chunksize, bad, error):
+    found = []
+    with pytest.raises(error):
+        found += quiet_imap(int, iter([*range(640), bad, *range(99)]), chunksize=chunksize)
+    assert found == [*range(640)]
+
+
+@pytest.mark.usefixtures("quick_tasks")
+def test_a_loop_may_leave_in_the_last_chunk():
+    with quiet_imap(abs, range(9), chunksize=9) as results:
+        assert next(results) == 0
+    assert [*results] == []
+
+
+@needs_forks
+def test_files_are_flushed_once_for_each_chunk_and_before_later_tasks(tmp_path, monkeypatch):
+    def is_written(k):
+        return k < 900 or f"{k - 900}\n" in (tmp_path / "done.txt").read_text()
+
+    flushes, resume = [], OpenFiles.resume
+    monkeypatch.setattr(OpenFiles, "resume", lambda files: flushes.append(resume(files)))
+    with (tmp_path / "done.txt").open("w") as done:
+        lazy = (k for k in range(1500))
+        for k, has_seen in enumerate(quiet_imap(is_written, lazy, chunksize=100)):
+            assert has_seen
+            print(k, file=done)
+    assert 15 <= len(flushes) < 20
+
+
+@needs_forks
+def test_lines_stay_whole_if_both_the_loop_and_its_tasks_write_them(tmp_path):
+    with (path := tmp_path / "log.txt").open("a") as log:
+        for _ in quiet_imap(lambda _: print("task", file=log), range(60), chunksize=20, n=1):
+            assert path.read_bytes().endswith(b"\n")
+            print("x" * 9000, "loop", file=log)
+    assert len(path.read_text().splitlines()) == 120
+
+
+@pytest.mark.parametrize(
+    ("samples", "is_told"),
+    [
+        ([(0.6, 0.01, 0.7)] * 5, True),
+        ([(0.6, 0.9, 0.7)] * 9, False),
+        ([(0.6, 0.01, 9.0)] * 9, False),
+        ([(600.0, 0.01, 600.0)], False),
+    ],
+    ids=["short tasks", "real work", "slow input or loop", "waiting for workers"],
+)
+def test_chunks_are_suggested_only_if_they_will_pay(samples, is_told):
+    told = []
+    short_tasks = slow_maps.ShortLazyTasks(lambda: told.append(True))
+    for waited_s, work_s, total_s in samples:
+        short_tasks._began_s = time.monotonic() - total_s
+        short_tasks.add(slow_maps.SAMPLE_COUNT, waited_s, work_s)
+    assert bool(told) == is_told
+
+
+def test_short_tasks_of_a_generator_get_the_advice(client, monkeypatch, capsys):
+    monkeypatch.setattr(slow_maps, "_topics", set())
+    monkeypatch.setattr(slow_maps, "SLOW_S", 0.0)
+    monkeypatch.setattr(slow_maps, "WAITING_SHARE_MIN", 0.0)
+    with parallelz.using(client):
+        for _ in quiet_imap(abs, (k for k in range(50_000))):
+            if slow_maps._topics:
+                break
+    assert "Pass chunksize=100" in capsys.readouterr().err
