@@ -1,0 +1,54 @@
+"""A lazy map does not list a named folder again for each of its items."""
+
+import itertools
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from parallelz.serialize.fingerprints.uses import Surroundings
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+ITEM_COUNT = 200
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (folder := tmp_path / "data").mkdir()
+    for k in range(2000):
+        (folder / f"{k}.txt").write_text(str(k))
+    return folder
+
+
+@pytest.mark.parametrize("is_argument", [False, True])
+def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch, is_argument):
+    def read(folder: Path, k: int) -> int:
+        return int((folder / f"{k}.txt").read_text())
+
+    def files_in(self, name, real=Surroundings.files_in):
+        listed.append(name)
+        return real(self, name)
+
+    monkeypatch.setattr(Surroundings, "files_in", files_in)
+    for _ in ("stores", "finds"):
+        listed = []
+        function = (read, itertools.repeat(folder)) if is_argument else (partial(read, folder),)
+        results = lv.imap(*function, range(ITEM_COUNT), cache=tmp_path / "cache")
+        assert [*results] == [*range(ITEM_COUNT)]
+        assert 0 < len(listed) < ITEM_COUNT / 2
+
+
+def test_a_generator_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, capsys):
+    def name(folder: Path, _: int) -> str:
+        return folder.name
+
+    def folders(*, edits: bool):
+        yield folder
+        if edits:
+            (folder / "0.txt").write_text("edited")
+        yield folder
+
+    for edits in (False, True):
+        list(lv.imap(name, folders(edits=edits), range(2), cache=tmp_path / "cache"))
+    assert "Found 1 of 2 results" in capsys.readouterr().err
