@@ -128,8 +128,8 @@ def _loaded(stored: list[Stored]) -> list[Any]:
             del pickles
             values = []
             stored.reverse()
-            while stored:
-                with own_classes():
+            with own_classes():
+                while stored:
                     values.append(with_writable_arrays(payload.load(*stored.pop())))
             return values
     except BaseException as error:  # noqa: BLE001 - the map on a cluster reports it at its item
