@@ -128,12 +128,11 @@ def test_a_worker_starts_no_further_item_without_its_script(tmp_path):
 
 @pytest.mark.service
 @pytest.mark.alone(reason="this Slurm kills a job two seconds after SIGTERM")
-def test_handlers_save_when_slurm_ends_the_job(tmp_path, has_two, back_end):
-    (tmp_path / "slurm").mkdir()
+def test_handlers_save_when_slurm_ends_the_job(tmp_path, tmp_path_factory, has_two, back_end):
     command = (
         f"trap : TERM; {sys.executable} script.py task solver; touch script-is-dead; sleep 9"
     )
-    with running_slurm(tmp_path / "slurm") as slurm:
+    with running_slurm(tmp_path_factory.mktemp("slurm")) as slurm:  # a short path for sockets
         job = slurm.run(
             "sbatch", "--parsable", "-c", "2", "-D", str(tmp_path), "--wrap", command
         )
