@@ -246,7 +246,8 @@ class Requests:
 
     def _queues(self, message: AskQueues) -> bytes:
         status = queue_status(self._scheduler, message.engine_ids, verbose=message.verbose)
-        count = sum(each.ended_count for each in self._sessions.of_role("supervisor"))
+        supervisors = self._sessions.of_role("supervisor")
+        count = sum(k.ended_count for k in supervisors if k.control.routing_id is not None)
         return msgspec.msgpack.encode(structs.replace(status, ended_count=count))
 
     def _shut_down(

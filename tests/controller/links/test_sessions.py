@@ -9,7 +9,14 @@ from msgspec import structs
 
 from parallelz.controller.links.sessions import Definition, Session, Sessions
 from parallelz.ids import SessionId
-from parallelz.protocol.messages import PROTOCOL_VERSION, Hello, LinkName, PeerInfo, Role
+from parallelz.protocol.messages import (
+    PROTOCOL_VERSION,
+    Hello,
+    LinkName,
+    PeerInfo,
+    Role,
+    Supervises,
+)
 from parallelz.transport.security import ClusterSecrets
 
 
@@ -101,3 +108,15 @@ def test_the_globals_of_a_client_are_freed_when_it_is_gone() -> None:
     assert is_alive() is not None
     sessions.forget(session, "it has ended", may_return=False)
     assert is_alive() is None
+
+
+def test_ended_engines_count_only_while_their_supervisor_has_others() -> None:
+    """Otherwise, the engines of a set that was restarted would seem to be lost."""
+    sessions = Sessions(ClusterSecrets("", [], "", {}), "now")
+    supervisor = sessions.link_of(hello("control", "", "supervisor")).session
+    first, second = SessionId("first"), SessionId("second")
+    counts = []
+    for children, successors_count in ([first, second], 0), ([first], 1), ([first], 0), ([], 0):
+        supervisor.supervise(Supervises(children, successors_count))
+        counts.append(supervisor.ended_count)
+    assert counts == [0, 0, 1, 0]

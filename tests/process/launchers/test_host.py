@@ -553,8 +553,7 @@ def test_a_visit_replaces_a_watcher_and_its_standby_so_an_idle_cluster_stops(
 def test_the_wait_without_a_number_is_for_all_engines_there(centre: Centre) -> None:
     cluster = cluster_there()
     with cluster as rc:
-        other = Cluster.from_file(host=HOST, python=PYTHON)
-        other.start_engines_sync(1, startup_code="import time; time.sleep(1)")
+        cluster.start_engines_sync(1, startup_code="import time; time.sleep(1)")
         rc.wait_for_engines(timeout=TIMEOUT_S)
         assert rc.ids == [0, 1]
         cluster.start_engines_sync(1, startup_code="import no_such_solver")

@@ -476,7 +476,7 @@ def test_the_wait_for_all_engines_reports_a_queued_job_and_ends_with_it(
         with pytest.raises(TimeoutError, match="2 engines not ready"):
             rc.wait_for_engines(timeout=0.5)
         arrival = rc.wait_for_engines(block=False)
-        wait_until(lambda: "1 of 2 engines have joined" in caplog.text)
+        wait_until(rc, lambda: "1 of 2 engines have joined" in caplog.text)
         assert not arrival.done()
         queued = slurm.run("squeue", "-h", "-t", "PD", "-o", "%i").split()
         with pytest.warns(ClusterWarning, match="only 1 of 2 engines"):  # noqa: PT031

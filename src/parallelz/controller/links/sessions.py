@@ -175,9 +175,12 @@ class Session:
 
     @property
     def ended_count(self) -> int:
-        """How many engines of this supervisor have ended, and will not be replaced."""
-        living = {*self.children} - self.dead_children
-        return max(self.children_count_max - len(living) - self.successors_count, 0)
+        """How many engines of this supervisor have ended, and will not be replaced.
+
+        If none is left, this is 0: the supervisor is ending, and its set may be started again.
+        """
+        left_count = len({*self.children} - self.dead_children) + self.successors_count
+        return max(self.children_count_max - left_count, 0) if left_count else 0
 
     @property
     def engine_id(self) -> EngineId:
