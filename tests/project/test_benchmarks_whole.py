@@ -48,7 +48,12 @@ def test_a_script_that_fails_differs_or_hangs_gets_no_figure(tmp_path):
 
 
 def test_each_script_is_a_job():
-    assert {path.stem for path in SCRIPTS_DIR.glob("*.py")} == {*JOBS, "systems", "with_data"}
+    assert {path.stem for path in SCRIPTS_DIR.glob("*.py")} == {
+        *JOBS,
+        "forms",
+        "systems",
+        "with_data",
+    }
 
 
 @needs_linux
