@@ -310,7 +310,8 @@ def _left(test: pytest.Item) -> set[object]:
     """
     # pyzmq has one thread for life that frees the buffers of sends without copies.
     # anyio's pool keeps its idle threads for 10 s, even after their event loop has ended.
-    of_libraries = ("GarbageCollectorThread", "WorkerThread")
+    # The event loop of maps on threads lasts as long as the process.
+    of_libraries = ("GarbageCollectorThread", "WorkerThread", "LoopThread")
     threads = (t for t in threading.enumerate() if type(t).__name__ not in of_libraries)
     directories = (settings.shared_memory_root(), tempfile.gettempdir())
     return {*_descendants(test), *threads, *itertools.chain(*map(_parallelz_in, directories))}

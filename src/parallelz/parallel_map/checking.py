@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
 from parallelz.client.maps.seeds import Streams
@@ -15,6 +16,7 @@ from parallelz.engine.isolation import seeding
 from parallelz.errors import EngineError, ParallelzError, RemoteError
 from parallelz.parallel_map.comparing import RELATIVE_TOLERANCE, Difference, differences
 from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.threads import coroutines
 from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.system.output.safe_writes import write_news, write_safely
@@ -114,6 +116,8 @@ class Check:
         if self._call.has_threads:  # which share the function's client or limiter
             fixed[id(f)] = f
         f, args = copy.deepcopy((f, args), fixed)
+        if self._call.has_threads:  # whose clients belong to the map's event loop
+            f = partial(coroutines.call_task, f)
         try:
             if self._streams is None:
                 return awaited(f(*args))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -31,15 +30,8 @@ PLAIN_FLAGS = {"seed", "label"}
 
 THREADS = "threads"
 
-NO_COROUTINES = (
-    'threads cannot run an `async def`. Leave out context="threads", and pass chunksize to say'
-    " how many calls each worker awaits together"
-)
-
-_THREAD_FLAGS = {*PLAIN_FLAGS, "retries", "retry_delay"}
+_THREAD_FLAGS = {*PLAIN_FLAGS, "cache", "retries", "retry_delay"}
 _WITHOUT_THREADS = {  # how to get an option that threads lack
-    "cache": 'The cache observes whole processes. Leave out context="threads", and create'
-    " your client inside the function",
     "max_runtime": "A thread cannot be stopped. Give your client a timeout of its own, or leave"
     ' out context="threads"',
     "max_running": "To limit how many items run at once, pass n",
@@ -217,8 +209,6 @@ class MapCall(NamedTuple):
             if not (value is None or value is False or name in _THREAD_FLAGS):
                 advice = _WITHOUT_THREADS.get(name, 'Leave out context="threads" to use it')
                 raise TypeError(f"{name}= needs workers that are processes. {advice}")
-        if inspect.iscoroutinefunction(self.f):
-            raise TypeError(NO_COROUTINES)
 
     def _warn_of_habits(self) -> None:
         progress: object = self.progress

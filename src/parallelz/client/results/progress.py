@@ -110,6 +110,11 @@ class Bar:
             reason = textwrap.wrap(self.reason, max(_width(), 1))
             self._lines.show([self._text(), *reason])
 
+    def skip(self, count: int) -> None:
+        """Count items that took no work, and so do not count for the rate."""
+        self.done += count
+        self._initial += count
+
     def hide(self) -> None:
         """In a terminal, make room for the program's own output until the next `show`."""
         if isinstance(self._lines, TerminalLines):

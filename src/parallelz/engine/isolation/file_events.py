@@ -16,6 +16,7 @@ import shutil
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextvars import ContextVar
 from types import CodeType, FrameType
 from typing import Any
 
@@ -81,6 +82,8 @@ class Files:
         For each use, the code objects of the user that were running then.
     named_folders
         The folders that the string constants of the function name.
+    caller
+        For a task of a map on threads, the thread that takes the map's results; otherwise None.
     program_folders
         For each folder in which a subprocess works, the states of its files before the first
         such process started. None: the folder has too many files.
@@ -90,8 +93,8 @@ class Files:
         The user's modules that were first imported during the task.
     """
 
-    def __init__(self, named_folders: Collection[str] = ()) -> None:
-        self.named_folders = named_folders
+    def __init__(self, named_folders: Collection[str] = (), caller: int | None = None) -> None:
+        self.named_folders, self.caller = named_folders, caller
         self.program_folders: dict[str, dict[str, State] | None] = {}
         self.here = Surroundings(working_directory(), bytes_max=HASHED_BYTES_MAX)
         self.before: dict[Use, State] = {}
@@ -317,8 +320,34 @@ _EVENTS = frozenset(
     ]
 )
 
-_running: list[Files] = []  # several, if a task runs while another waits for it
+_TASK_STARTS = ("observe", "_run_until_done", "call_task", "await_task")  # our functions
+
+_running: list[Files] = []  # several on threads, or if a task runs while another waits for it
+_of_context: ContextVar[tuple[Files, ...]] = ContextVar("files", default=())
+_replaced: list[tuple[object, str, object]] = []  # the originals, while any task runs
 _busy: set[int] = set()  # threads that are inside the hook
+_lock = threading.Lock()
+
+
+def _renew_lock() -> None:
+    global _lock
+    _lock = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_renew_lock)
+
+
+def _records() -> list[Files]:
+    """Return the records of the tasks for which this thread may be working.
+
+    A task on threads is known by its context. Any other thread, except for the map's caller,
+    may have been started by any task.
+    """
+    if own := _of_context.get():
+        return [each for each in _running.copy() if each.caller is None or each in own]
+    thread = threading.get_ident()
+    return [each for each in _running.copy() if each.caller != thread]
 
 
 def _hook(event: str, args: tuple[Any, ...]) -> None:
@@ -330,7 +359,7 @@ def _hook(event: str, args: tuple[Any, ...]) -> None:
         _busy.add(thread)
         try:
             if (stack := _stack_of_task(sys._getframe(1), event)) is not None:
-                for files in _running:
+                for files in _records():
                     files.take(event, args, stack)
         except (OSError, TypeError, ValueError):
             pass  # the call itself reports a bad path
@@ -339,7 +368,7 @@ def _hook(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _note_loaded(module: str, name: str = "") -> None:
-    for files in _running:
+    for files in _records():
         files.loaded.add((module, name))
 
 
@@ -362,7 +391,7 @@ def _note_execution(code: object) -> None:
         if module:
             here = Surroundings(working_directory())
             loaded_code.imported_states[file] = here.state((CONTENT, file))
-            for files in _running:
+            for files in _running.copy():  # the other tasks may now use it without any event
                 files.imported.add(module)
     finally:
         _busy.discard(thread)
@@ -391,7 +420,7 @@ def _stack_of_task(frame: FrameType | None, event: str) -> list[FrameType] | Non
         file, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
         package = module.partition(".")[0]
         if file.startswith(PACKAGE_DIR):
-            if frame.f_code.co_name in ("observe", "_run_until_done"):  # the task starts here
+            if frame.f_code.co_name in _TASK_STARTS:
                 break
             if not (stack or file.startswith(_OWN_FOLDER) or event in _STARTS):
                 return None
@@ -468,14 +497,18 @@ def _install() -> list[tuple[object, str, object]]:
 
 @contextlib.contextmanager
 def noted_in(files: Files) -> Iterator[None]:
-    """Record in `files` which files any thread reads or writes during the block."""
-    replaced = [(home, name, getattr(home, name), new) for home, name, new in _install()]
+    """Record in `files` which files a task reads or writes during the block."""
+    token = _of_context.set(() if files.caller is None else (*_of_context.get(), files))
     try:
-        _running.append(files)
-        for home, name, _, new in replaced:
-            setattr(home, name, new)
+        with _lock:
+            _running.append(files)
+            for home, name, new in () if _replaced else _install():
+                _replaced.append((home, name, getattr(home, name)))
+                setattr(home, name, new)
         yield
     finally:
-        _running.pop()
-        for home, name, old, _ in replaced:
-            setattr(home, name, old)
+        _of_context.reset(token)
+        with _lock:
+            _running.remove(files)
+            while _replaced and not _running:
+                setattr(*_replaced.pop())

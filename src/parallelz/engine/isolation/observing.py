@@ -5,7 +5,8 @@ task opens no file, but its result depends on that table, too. So this module tr
 *memory*: a memoized function, or a variable or attribute that was empty at first and that tasks
 fill. A task that may have used a memory counts as having read the files that went into it.
 
-The module `agreement` defines what the client and the engine tell each other.
+The module `agreement` defines what the client and the engine tell each other. For a map on
+threads, the program is both, and several tasks run at once.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ import itertools
 import marshal
 import os
 import sys
+import threading
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any
 
 from parallelz.engine.isolation.file_events import READ_AT_IMPORT, Files, noted_in
@@ -30,6 +33,7 @@ from parallelz.engine.isolation.loaded_code import (
     with_imports,
 )
 from parallelz.errors import CannotCache
+from parallelz.serialize.by_value.walk import PARTS_OF, used_by, walk
 from parallelz.serialize.fingerprints.agreement import (
     ATTRIBUTE,
     EMPTY,
@@ -39,6 +43,7 @@ from parallelz.serialize.fingerprints.agreement import (
     Report,
     Reported,
     digest_of_part,
+    is_empty,
     parts_behind,
     variables_among,
 )
@@ -55,6 +60,7 @@ from parallelz.serialize.fingerprints.uses import (
 )
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.module_state.patching import module_state
+from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.structures.lru import LRU
@@ -65,6 +71,7 @@ REMEMBERED_MAX = 100  # files of one memory, each of which every later task repo
 FUNCTIONS_MAX = 1000  # for which an engine remembers the code that they have loaded
 COPIES_MAX = 20  # a sample suffices to tell that the client has other files
 STRINGS_MAX = 1000  # in the arguments of one task; the client looks at all of them
+ENTRIES_MAX = 100  # of a list, dict or object, among which memoized functions are searched
 
 _NO_OWN_FOLDER = (
     "it starts a program in a general folder, such as your working directory, so the program's"
@@ -82,21 +89,36 @@ class _Memory:
     loaded: set[Loaded] = dataclasses.field(default_factory=set)
 
 
+@dataclasses.dataclass(eq=False)
+class Task:
+    """What an `Observer` knows of one task."""
+
+    files: Files
+    texts: list[str]  # in its arguments
+    hits: dict[str, int]  # of each memoized function, before the task
+    inherited: dict[Use, State] = dataclasses.field(default_factory=dict)  # through memories
+
+
 _memories: dict[str, _Memory] = {}
 _loaded_by: LRU[bytes, set[Loaded]] = LRU(FUNCTIONS_MAX)
 
 
 class Observer:
-    """Records which files the consecutive tasks of one cached function use.
+    """Records which files the tasks of one cached function use.
 
-    Call `leave` before any other code runs on the engine.
+    A task runs inside `noted_in`, between `begin` and `end`. Call `leave` before any other code
+    runs. `main` has the script's variables, and `caller` is that of `Files`.
     """
 
-    def __init__(self, function: DefinedFunction, main: Mapping[str, object]) -> None:
-        self.function = function
-        self._expected = Expected(*marshal.loads(function.expected))
+    def __init__(
+        self, expected: Expected, main: Mapping[str, object], caller: int | None = None
+    ) -> None:
+        self._expected, self._caller = expected, caller
+        self._lock = threading.RLock()
+        self._running: list[Task] = []
         self._folders = [name for role, name in self._expected.inodes if role == TREE]
-        self._main = main
+        self._held: dict[str, object] = {}
+        self._main = ChainMap(self._held, main)  # type: ignore[arg-type]
         self._other_versions = _other_versions(self._expected)
         self._memos: dict[str, Any] = {}
         self._compared: set[str] = set()
@@ -109,24 +131,49 @@ class Observer:
         self._code_uses: dict[Use, State] = {}
         self._code_counts = (0, 0)  # of loaded names and of modules, when these were found
 
-    def wrap(self, function: Callable[..., object]) -> Callable[..., object]:
-        """Wrap a task's function, so that its result carries a report of the files it used.
+    def follow(self, function: object) -> None:
+        """Also track the memories of `function` to which no global variable leads.
 
-        If there is nothing to report, the wrapper returns the plain result.
+        Examples are a loader that is defined inside ``main()``, and an attribute of the object
+        whose method is mapped. Call this before the first task.
         """
+        expected = self._expected
+        known = {id(value) for _, _, value in self._parts()}
+        for each in walk(function, _members_of, inside=used_by):
+            parts = [each] if type(each) is CACHED else []
+            if self._caller is not None:  # on engines, each task gets these as they were sent
+                parts += _carried_by(each)
+            for part in parts:
+                if id(part) not in known:
+                    known.add(id(part))
+                    self._held[f"<held {expected.digest.hex()} {len(self._held)}>"] = part
+        roots = [(MAIN, name) for name in self._held]
+        expected.roots.extend(roots)
+        if self._caller is not None:
+            found = parts_behind(roots, self._held)
+            expected.values.update((label, EMPTY) for label, _, v in found if is_empty(v))
 
-        def observe(*args: object, **kwargs: object) -> object:
-            files = self._begin(texts := [*_strings_in([*args, *kwargs.values()])])
-            hits = {k: m.cache_info().hits for k, m in self._memos.items() if type(m) is CACHED}
+    def begin(self, arguments: Iterable[object]) -> Task:
+        texts = [*_strings_in([*arguments])]
+        files = Files(self._folders, self._caller)
+        with self._lock:
+            if self._copies is None:
+                self._compare(is_before=True)
+                self._copies = self._find_copies(files.here)
+            self._clear_outdated(files.here)
+            memos = self._memos.items()
+            hits = {label: m.cache_info().hits for label, m in memos if type(m) is CACHED}
+            files.mention(texts)
+            self._running.append(task := Task(files, texts, hits))
+        return task
+
+    def end(self, task: Task) -> None:
+        """Note what a task has left in memories, even if it has failed."""
+        with self._lock:
             try:
-                with noted_in(files):
-                    value = awaited(function(*args, **kwargs))
+                self._remember(task)
             finally:
-                inherited = self._remember(files, hits)
-            report = self._report(files, texts, inherited)
-            return value if report is None else Reported(value, report)
-
-        return observe
+                self._running.remove(task)
 
     def leave(self) -> None:
         """Record how full each memoized function and each variable that tasks fill is now.
@@ -147,21 +194,20 @@ class Observer:
         ]
         return parts_behind(dict.fromkeys([*expected.roots, *memos]), self._main)
 
-    def _begin(self, texts: list[str]) -> Files:
-        files = Files(self._folders)
-        if self._copies is None:
-            self._compare(is_before=True)
-            self._copies = self._find_copies(files.here)
+    def _clear_outdated(self, here: Surroundings) -> None:
+        """Clear each memoized function whose files have changed, or have become too many."""
         for label, memo in self._memos.items():
             known = _memories[label].files
             if len(known) > REMEMBERED_MAX or not all(
-                itertools.starmap(files.here.has, known.items())
+                itertools.starmap(here.has, known.items())
             ):
+                self._note_fills()
+                for task in self._running:
+                    self._inherit(task, label)
+                    task.hits[label] = 0
                 memo.cache_clear()
                 known.clear()
                 _memories[label].mark = _mark_of(memo)
-        files.mention(texts)
-        return files
 
     def _compare(self, *, is_before: bool) -> None:
         """Check that the function's variables have the same values here as in the client.
@@ -221,34 +267,49 @@ class Observer:
             found += (use for use in expected.inodes if use[0] == VARIABLE)
         return found
 
-    def _remember(self, files: Files, hits: Mapping[str, int]) -> dict[Use, State]:
-        """Return the files on which a task depends through data that was loaded earlier.
+    def _remember(self, task: Task) -> None:
+        """Find the files on which a task depends through data that was loaded earlier.
 
-        An example is a table that a memoized function has read in an earlier task. Also record
-        which of the task's own `files` went into such functions or variables. `hits` has the
-        number of cache hits of each memoized function before the task.
+        An example is a table that a memoized function has read in an earlier task.
         """
         if self._module_count != len(sys.modules):
             self._compare(is_before=False)
-        if files.readers and not self._compared.isdisjoint(_memories):
-            for label, name, value in self._parts():
-                memory = _memories.get(label) if label in self._compared else None
-                if memory is not None and memory.mark != (mark := _mark_of(value)):
-                    if ATTRIBUTE in label and mark[0] != memory.mark[0]:
-                        memory.files.clear()  # as by ``self.table = read(name)`` in each task
-                    memory.mark = mark
-                    memory.files = _loaded(files, name, value) | memory.files
-                    if len(memory.files) > REMEMBERED_MAX and label not in self._memos:
-                        self._objection = f"{name} keeps data of too many files on the engines"
-        inherited: dict[Use, State] = {}
+        self._note_fills()
         for label in self._compared.intersection(_memories):
-            memo = self._memos.get(label)
-            if type(memo) is not CACHED or memo.cache_info().hits != hits.get(label, 0):
-                inherited |= _memories[label].files
+            self._inherit(task, label)
         for name in self._expected.modules:
-            inherited |= _read_at_import(name)
-        inherited |= self._remember_code(files)
-        return {} if self._objection else inherited
+            task.inherited |= _read_at_import(name)
+        task.inherited |= self._remember_code(task.files)
+        if self._objection:
+            task.inherited.clear()
+
+    def _inherit(self, task: Task, label: str) -> None:
+        """Give a task the files of a memory, unless that is a function and has had no hit."""
+        memo = self._memos.get(label)
+        if type(memo) is not CACHED or memo.cache_info().hits != task.hits.get(label, 0):
+            task.inherited |= _memories[label].files
+
+    def _note_fills(self) -> None:
+        """Record which files the running tasks have put into memories.
+
+        On threads, a task that uses a memory may end before the one that has filled it.
+        """
+        records = [task.files for task in self._running if task.files.readers]
+        if not records or self._compared.isdisjoint(_memories):
+            return
+        for label, name, value in self._parts():
+            if (memory := _memories.get(label)) is None or label not in self._compared:
+                continue
+            mark = _mark_of(value)
+            # A memoized function counts a miss before it reads its file.
+            if memory.mark == mark and (self._caller is None or type(value) is not CACHED):
+                continue
+            if ATTRIBUTE in label and mark[0] != memory.mark[0]:
+                memory.files.clear()  # as by ``self.table = read(name)`` in each task
+            memory.mark = mark
+            memory.files |= _loaded(records, name, value) | memory.files
+            if len(memory.files) > REMEMBERED_MAX and label not in self._memos:
+                self._objection = f"{name} keeps data of too many files on the workers"
 
     def _remember_code(self, files: Files) -> dict[Use, State]:
         """Record the modules that a task has imported by name; return the files they need.
@@ -259,11 +320,11 @@ class Observer:
         what the task has used.
         """
         expected, loaded = self._expected, self._loaded
-        imported = files.imported
+        imported = files.imported.copy()  # other threads may add to these sets
         if expected.hides_imports and self._code_counts[1] != len(sys.modules):
             imported = {*own_modules()}
         loaded.update((name, "") for name in imported if name not in expected.modules)
-        loaded.update(k for k in files.loaded if k[0] in MAIN_MODULES or own_file_of(k[0]))
+        loaded.update(k for k in [*files.loaded] if k[0] in MAIN_MODULES or own_file_of(k[0]))
         for label in self._compared.intersection(_memories):
             loaded |= _memories[label].loaded
             _memories[label].loaded |= loaded
@@ -279,9 +340,9 @@ class Observer:
                 self._code_uses |= _read_at_import(name)
         return self._code_uses
 
-    def _report(  # noqa: C901, PLR0912
-        self, files: Files, texts: list[str], inherited: dict[Use, State]
-    ) -> Report | None:
+    def report(self, task: Task) -> Report | None:  # noqa: C901, PLR0912
+        """Return what a task that has ended has used; None if there is nothing to report."""
+        files, texts, inherited = task.files, task.texts, task.inherited
         here, expected = files.here, self._expected
         objection = self._objection or module_state.objection
         for text in files.texts - files.written.keys():
@@ -339,6 +400,51 @@ class Observer:
         )
 
 
+class EngineObserver(Observer):
+    """Observes the consecutive tasks of a definition on an engine."""
+
+    def __init__(self, function: DefinedFunction, main: Mapping[str, object]) -> None:
+        super().__init__(Expected(*marshal.loads(function.expected)), main)
+        self.function = function
+
+    def wrap(self, function: Callable[..., object]) -> Callable[..., object]:
+        """Wrap a task's function, so that its result carries a report of the files it used.
+
+        If there is nothing to report, the wrapper returns the plain result.
+        """
+        if self._copies is None:
+            self.follow(function)
+
+        def observe(*args: object, **kwargs: object) -> object:
+            task = self.begin([*args, *kwargs.values()])
+            try:
+                with noted_in(task.files):
+                    value = awaited(function(*args, **kwargs))
+            finally:
+                self.end(task)
+            report = self.report(task)
+            return value if report is None else Reported(value, report)
+
+        return observe
+
+
+def _members_of(data: Any) -> list[object]:  # noqa: ANN401 - any object
+    kind = type(data)
+    if kind in (list, dict):
+        return [*itertools.islice(data.values() if kind is dict else data, ENTRIES_MAX)]
+    if kind.__dictoffset__ and is_own(kind.__module__):
+        return [kind, *itertools.islice(vars(data).values(), ENTRIES_MAX)]
+    return []
+
+
+def _carried_by(code: Any) -> list[object]:  # noqa: ANN401 - whatever `walk` yields
+    """Return the roots of the data in a closure, a partial or the object of a method."""
+    if type(code) is FunctionType:
+        return [code] if code.__closure__ and is_own(code.__globals__.get("__name__")) else []
+    parts = PARTS_OF[type(code)](code) if type(code) in PARTS_OF else ()
+    return [k for k in parts if type(k) in (list, dict, set) or is_own(type(k).__module__)]
+
+
 def _read_at_import(module: str) -> Mapping[Use, State]:
     names: Mapping[str, Mapping[Use, State]] = getattr(sys.modules.get(module), "__dict__", {})
     return names.get(READ_AT_IMPORT, {})
@@ -367,11 +473,11 @@ def _mark_of(value: Any) -> tuple[int, int]:  # noqa: ANN401 - any object
     return id(value), len(value) if issubclass(type(value), dict | list | set) else 0
 
 
-def _loaded(files: Files, name: str, memory: Any) -> dict[Use, State]:  # noqa: ANN401 - any object
-    """Return the files that a task has read to fill a memoized function or a variable.
+def _loaded(records: list[Files], name: str, memory: Any) -> dict[Use, State]:  # noqa: ANN401
+    """Return the files that tasks have read to fill a memoized function or a variable.
 
     `memory` is that function or the variable's value, and `name` is its name. If no code that
-    uses the variable has read a file, all of the task's input files count.
+    uses the variable has read a file, all input files in these `records` count.
     """
 
     def fills(code: CodeType) -> bool:
@@ -379,10 +485,15 @@ def _loaded(files: Files, name: str, memory: Any) -> dict[Use, State]:  # noqa: 
             return code is getattr(memory.__wrapped__, "__code__", code)
         return name in (*code.co_names, code.co_name)
 
-    found = [use for use, codes in files.readers.items() if any(map(fills, codes))]
+    read = [
+        (files, use, codes.copy())  # other threads may add to them
+        for files in records
+        for use, codes in files.readers.copy().items()
+    ]
+    found = [(files, use) for files, use, codes in read if any(map(fills, codes))]
     if not found and type(memory) is not CACHED:
-        found = [*files.readers]
-    return {use: files.before[use] for use in found if use[1] not in files.written}
+        found = [(files, use) for files, use, _ in read]
+    return {use: files.before[use] for files, use in found if use[1] not in files.written}
 
 
 def _strings_in(values: list[Any]) -> Iterable[str]:

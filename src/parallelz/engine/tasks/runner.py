@@ -410,9 +410,9 @@ class Runner:
     def _observed(
         self, defined: DefinedFunction, function: Callable[..., object]
     ) -> Callable[..., object]:
-        from parallelz.engine.isolation.observing import Observer  # most engines never need it
+        from parallelz.engine.isolation.observing import EngineObserver  # seldom needed
 
-        self._observer = self._observer or Observer(defined, self._main.names)
+        self._observer = self._observer or EngineObserver(defined, self._main.names)
         return cast("Callable[..., object]", self._observer.wrap(function))
 
     def _serve(self, client_id: SessionId) -> None:

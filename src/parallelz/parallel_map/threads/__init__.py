@@ -5,6 +5,10 @@ items to a `crew` of threads. With ``n=1`` the crew has no thread, and the calle
 `items` runs one item, `libraries` deals with what libraries keep for each thread or for the
 process, and `display` shows the progress. `programs`, `refills` and `streams` guard against
 what goes wrong because tasks share the terminal, their items and `sys.stdout`.
+`coroutines` runs an ``async def``.
+
+With ``cache=``, `cached` finds and stores the results. `caught_errors` and `side_effects`
+notice results that do not tell all that a task has done.
 
 A *row* is the tuple of one item's arguments, and its *number* is its place in the input.
 """

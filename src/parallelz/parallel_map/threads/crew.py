@@ -15,8 +15,9 @@ from itertools import dropwhile
 
 from parallelz.errors import PACKAGE_DIR, is_parallelz_error
 from parallelz.parallel_map.map_errors import note_longest_item
-from parallelz.parallel_map.threads.display import PATIENCE_S, PERIOD_S, failure_text
-from parallelz.parallel_map.threads.items import Items, Row
+from parallelz.parallel_map.threads import coroutines
+from parallelz.parallel_map.threads.display import PATIENCE_S
+from parallelz.parallel_map.threads.items import PERIOD_S, Items, Row, failure_text
 from parallelz.parallel_map.threads.libraries import ThreadSettings
 from parallelz.parallel_map.threads.programs import Programs
 from parallelz.protocol.safe_strings import counted
@@ -81,10 +82,13 @@ class Crew:
     def has_ended_item(self) -> bool:
         return not self._done.empty()
 
-    def take(self) -> int | None:
-        """Return the number of an item that has ended, or None if none does for a moment."""
+    def take(self, show: Callable[[], None]) -> int | None:
+        """Return the number of an item that has ended, or None if none does for a moment.
+
+        A crew of one calls `show` between the attempts at its item.
+        """
         if self._size == 1 and (task := self._todo.get_nowait()):
-            self._items.run(*task)
+            self._items.run(*task, show)
             return task[0]
         try:
             ended = self._done.get(timeout=PERIOD_S)
@@ -157,7 +161,7 @@ class Crew:
         frame = sys._current_frames().get(ident)  # None if the thread has just ended
         stack = dropwhile(
             lambda each: each.filename.startswith((PACKAGE_DIR, threading.__file__)),
-            traceback.extract_stack(frame) if frame else (),
+            coroutines.stack_for(ident) or (traceback.extract_stack(frame) if frame else ()),
         )
         lines = "".join(traceback.format_list([*stack])).splitlines()
         note_longest_item(error, number, row, time.monotonic() - began_s, lines)

@@ -1,4 +1,4 @@
-"""What the user sees while threads run a map: the bar, and the first failure."""
+"""What the user sees while threads run a map: the bar, and the first failure and retry."""
 
 from __future__ import annotations
 
@@ -6,19 +6,17 @@ import time
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from parallelz.client.results.failure_table import ERROR_LENGTH_MAX, error_line
+from parallelz.client.results.failure_table import error_line
 from parallelz.parallel_map.map_call import MapCall
-from parallelz.parallel_map.threads.items import Items
+from parallelz.parallel_map.threads.items import PERIOD_S, Items, failure_text
 from parallelz.protocol.messages import ErrorInfo
-from parallelz.protocol.safe_strings import arguments_text, clip, counted, printable, text_of
+from parallelz.protocol.safe_strings import arguments_text, counted, text_of
 from parallelz.serialize.functions.cache import name_of
 from parallelz.system.output import footer
 from parallelz.system.output.safe_writes import write_safely
 
 if TYPE_CHECKING:
     from parallelz.client.results.progress import Bar
-
-PERIOD_S = 0.1
 
 PATIENCE_S = 1.0
 """The time after which a map mentions its first failure, or that it waits for items."""
@@ -32,7 +30,7 @@ class Display:
         self._bar: Bar | None = None
         self._is_drawn = True
         self._began_s = self._shown_s = time.monotonic()
-        self._owes_failure = call.return_exceptions
+        self._owes_failure, self._owes_retry = call.return_exceptions, True
         if call.progress:
             from parallelz.client.results.progress import Bar  # slow to import
 
@@ -42,7 +40,7 @@ class Display:
             )
             stack.callback(self._count_failures, self._bar)
 
-    def update(self, ended_count: int) -> None:
+    def update(self, ended_count: int = 0) -> None:
         """Count further items that have ended, and redraw the bar if that is due."""
         if (bar := self._bar) is None:
             return
@@ -52,6 +50,14 @@ class Display:
         self._shown_s, self._is_drawn = now_s, True
         self._count_failures(bar)
         bar.show()
+        if self._owes_retry and (retry := self._items.first_retry):
+            self._owes_retry = False
+            number, row, error = retry
+            write_safely(
+                "stderr",
+                f"{self._name} failed for item {number} ({arguments_text(row)}):"
+                f" {failure_text(error)}. It is tried again; the bar counts the retries.\n",
+            )
         failure = self._items.first_failure
         if failure and self._owes_failure and now_s - self._began_s >= PATIENCE_S:
             self._owes_failure = False
@@ -63,6 +69,12 @@ class Display:
                 "stderr", error_line(self._name, range(number, number + 1), info) + "\n"
             )
 
+    def count_hits(self, count: int) -> None:
+        """Count items whose results have come from the cache."""
+        if self._bar is not None:
+            self._bar.skip(count)
+            self.update()
+
     def hide(self) -> None:
         """Leave the terminal to the body of the user's loop, until the bar is due again."""
         if self._is_drawn and self._bar is not None:
@@ -70,11 +82,10 @@ class Display:
             self._bar.hide()
 
     def _count_failures(self, bar: Bar) -> None:
+        setbacks = []
         if count := self._items.failed_count:
-            bar.has_failed, bar.setbacks = True, counted(count, "failure")
-
-
-def failure_text(error: BaseException) -> str:
-    """Return the class and the first line of an exception."""
-    text = ": ".join(filter(None, (type(error).__name__, text_of(error)))).partition("\n")[0]
-    return printable(clip(text, ERROR_LENGTH_MAX)).removesuffix(".")
+            bar.has_failed = True
+            setbacks.append(counted(count, "failure"))
+        if count := self._items.retry_count:
+            setbacks.append(f"{count:,} {'retry' if count == 1 else 'retries'}")
+        bar.setbacks = ", ".join(setbacks)

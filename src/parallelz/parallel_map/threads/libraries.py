@@ -1,14 +1,17 @@
-"""What libraries keep outside `contextvars`: settings of a thread, generators and filters."""
+"""What a copy of `contextvars` does not separate: settings, generators and filters."""
 
 from __future__ import annotations
 
+import gc
 import pickle
 import random
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
+from types import BuiltinMethodType
+from typing import Any
 
 from parallelz.engine.isolation.seeding import loaded_torch
 from parallelz.system.output.warn_user import warn_user
@@ -40,30 +43,64 @@ class ThreadSettings:
             yield
 
 
+def unshare_decimal() -> None:
+    """Give the present context its own settings of `decimal`; a copied context shares them."""
+    if (current := getattr(sys.modules.get("decimal"), "getcontext", None)) is not None:
+        sys.modules["decimal"].setcontext(current().copy())
+
+
 class WarningFilters:
     """Undoes what overlapping blocks of `warnings.catch_warnings` leave behind.
 
-    Each block swaps the list of filters for a copy, and the last may restore another's copy.
+    Each block swaps the list of filters for a copy. So a task may add its filter to the
+    program's list, and the last block may restore another's copy. pandas has such blocks.
     """
 
     def __init__(self) -> None:
         names = ("filters", "showwarning", "_showwarnmsg_impl")  # what such a block replaces
         self._before = {name: getattr(warnings, name) for name in names}
-        self._module_count = len(sys.modules)
+        self._filters: list[Any] = [*warnings.filters]
+        self._modules = {*sys.modules.copy()}
+        self._was_swapped = False
 
-    def restore(self) -> bool:
-        """Return whether a filter had to be removed."""
-        filters, left = self._before["filters"], list(warnings.filters)
-        if warnings.filters is filters:
-            return False
-        if len(sys.modules) != self._module_count:
-            # An import may have added filters, as numpy's does, but hardly one for everything.
-            added = [each for each in left if each not in filters]
-            filters[:0] = [each for each in added if each[1:4] != (None, Warning, None)]
+    def look(self) -> None:
+        """Notice if a block is open. Without any, a new filter is the program's, and stays."""
+        self._was_swapped |= warnings.filters is not self._before["filters"]
+
+    def restore(self, *, is_lazy: bool) -> None:
+        """Call this when all tasks have ended."""
+        self.look()
+        if is_lazy and (not self._was_swapped or self._has_program_changed_blocks()):
+            return
+        added = [each for each in warnings.filters if each not in self._filters]
+        if not (added or self._was_swapped):
+            return
+        imported = sys.modules.copy().keys() - self._modules
+        kept = [each for each in added if _may_be_of_import(each, imported)]
+        self._before["filters"][:] = [*kept, *self._filters]
         with warnings.catch_warnings():  # its end makes Python read the filters anew
             pass
         vars(warnings).update(self._before)
-        return any(each not in filters for each in left)
+
+    def _has_program_changed_blocks(self) -> bool:
+        """Return whether an `imap` ends in another block of the program than it began in."""
+        if warnings.filters is self._before["filters"]:
+            return False
+        has_left = any(each not in warnings.filters for each in self._filters) or (
+            isinstance(self._before["_showwarnmsg_impl"], BuiltinMethodType)  # of a record
+            and not isinstance(vars(warnings)["_showwarnmsg_impl"], BuiltinMethodType)
+        )
+        return has_left or any(
+            isinstance(each, warnings.catch_warnings)
+            or (type(each) is dict and "_entered" in each)
+            for each in gc.get_referrers(self._before["filters"])
+        )
+
+
+def _may_be_of_import(entry: Any, imported: Collection[str]) -> bool:  # noqa: ANN401
+    """Return whether one of these modules may have added a filter for good, as numpy does."""
+    _, text, category, module, _ = entry
+    return bool(imported and (text or module or category.__module__ in imported))
 
 
 class SharedGenerators:

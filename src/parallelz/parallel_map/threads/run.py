@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
+from parallelz.client.maps.seeds import streams_of
 from parallelz.client.results.failure_table import RETURN_EXCEPTIONS_NOTE
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults
 from parallelz.parallel_map.map_errors import add_note
+from parallelz.parallel_map.threads.coroutines import call_task
 from parallelz.parallel_map.threads.crew import Crew
 from parallelz.parallel_map.threads.display import Display
-from parallelz.parallel_map.threads.items import Items
+from parallelz.parallel_map.threads.items import Items, Row
 from parallelz.parallel_map.threads.libraries import (
     SharedGenerators,
     SharedSeeds,
@@ -26,6 +29,9 @@ from parallelz.parallel_map.threads.streams import current_streams, restore_stre
 from parallelz.protocol.safe_strings import clip, counted
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
+
+if TYPE_CHECKING:
+    from parallelz.parallel_map.threads.cached import CachedItems
 
 __tracebackhide__ = is_parallelz_error
 
@@ -43,7 +49,7 @@ def run(destination: Destination, results: MapResults) -> None:
     """Run a map on threads, and store its results in `results`, even if it stops early."""
     running = _Run(destination, destination.call.sequences, is_lazy=False)
     items = running.items
-    results.streams = items.streams
+    results.streams, results.cached = items.streams, running.found
     try:
         with running:
             while running.feed():
@@ -81,7 +87,10 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
 
 
 class _Run:
-    """One map, for a ``with`` block. Only the thread that takes its results reads its input."""
+    """One map, for a ``with`` block. Only the thread that takes its results reads its input.
+
+    `found` has the numbers of the items that the cache has had; for a lazy map, it stays empty.
+    """
 
     display: Display
 
@@ -92,7 +101,14 @@ class _Run:
         is_main = threading.current_thread() is threading.main_thread()
         # No other thread of ours can then seed the global generators at the same time.
         is_alone = size == 1 and is_main
-        self.items = Items(call, seeds_globals=is_alone)
+        streams = streams_of(call.given_flags.get("seed"))
+        self._cached: CachedItems | None = None
+        if call.flags.get("cache"):
+            from parallelz.parallel_map.threads.cached import CachedItems  # slow to import
+
+            self._cached = CachedItems(call, streams, seeds_globals=is_alone)
+        attempt = self._cached.run if self._cached else lambda _, row: call_task(call.f, *row)
+        self.items = Items(call, attempt, streams, seeds_globals=is_alone)
         self._shared: SharedGenerators | SharedSeeds | None = None
         if self.items.streams is not None and not is_alone:
             self._shared = SharedGenerators()
@@ -102,12 +118,21 @@ class _Run:
         self._guards_streams = size > 1 and is_main
         self._streams = current_streams()
         self._blames_tasks = not is_lazy  # the loop over an `imap` may redirect them itself
-        self._filters = WarningFilters() if self._guards_streams and not is_lazy else None
+        self._filters = WarningFilters() if self._guards_streams else None
         self._crew = Crew(self.items, size)
+        self._is_lazy = is_lazy
+        self._rows: Iterator[tuple[int, Row]]
         self._rows = enumerate(zip(*sequences, strict=bool(call.strict)))
+        self._hits: deque[int] = deque()  # of a lazy map, which `take` has yet to report
+        self.found: set[int] = set()
+        if self._cached is not None and not is_lazy:
+            rows = [*self._rows]
+            self.items.values |= self._cached.look_up_all(rows)
+            self.found.update(self.items.values)
+            self._rows = (each for each in rows if each[0] not in self.found)
         self._is_read = self._is_input_slow = False
         self._input_error: Exception | None = None
-        self._open_count = 0  # items that the crew has got, and not yet reported
+        self._open_count = 0  # items that were read, and that `take` has not yet reported
         self._waiting: set[int] = set()  # items that have ended before their turn
         self._ahead = 1 if size == 1 else AHEAD_PER_THREAD * size
 
@@ -115,6 +140,9 @@ class _Run:
         with ExitStack() as stack:
             total = self._destination.known_count or 0
             self.display = Display(self._destination.call, self.items, total, stack)
+            self.display.count_hits(len(self.found))
+            if self._cached is not None:
+                stack.callback(self._cached.close)
             stack.callback(self._restore)
             stack.callback(self._crew.stop)
             self._stack = stack.pop_all()
@@ -129,16 +157,14 @@ class _Run:
             self._shared.warn_of_draws()
 
     def _restore(self) -> None:
-        names = []
-        if self._guards_streams and self._blames_tasks:
-            names += restore_streams(self._streams)
-        if self._filters is not None and self._filters.restore():
-            names.append("the filters of warnings")
-        if names:
+        if self._filters is not None:  # in silence, because users cannot change pandas
+            self._filters.restore(is_lazy=self._is_lazy)
+        is_guarded = self._guards_streams and self._blames_tasks
+        if is_guarded and (names := restore_streams(self._streams)):
             warn_user(
                 f"tasks left {' and '.join(names)} changed, which the map has undone. Threads"
-                " share them, so output or warnings of tasks may be lost. Put redirect_stdout()"
-                " or catch_warnings() around the whole map, or use processes",
+                " share them, so output of tasks may be lost. Put redirect_stdout() around the"
+                " whole map, or use processes",
                 CorrectnessWarning,
             )
 
@@ -163,7 +189,7 @@ class _Run:
         """
         open_max = self._ahead - max(len(self._waiting) - waiting_max, 0)
         while self._open_count < open_max and not (self._is_read or self.items.errors):
-            if self._is_input_slow and self._crew.has_ended_item():
+            if self._is_input_slow and (self._hits or self._crew.has_ended_item()):
                 break
             began_s = time.monotonic()
             try:
@@ -174,15 +200,32 @@ class _Run:
                 self._is_read, self._input_error = True, error
             else:
                 self._is_input_slow = time.monotonic() - began_s > SLOW_INPUT_S
-                self._crew.add(number, row)
-                self._open_count += 1
+                self._add(number, row)
         return self._open_count > 0
+
+    def _add(self, number: int, row: Row) -> None:
+        cached = self._cached
+        if self._is_lazy and cached is not None and (found := cached.look_up_next(number, row)):
+            self.items.values |= found
+            self._hits.append(number)
+        else:
+            self._crew.add(number, row)
+        self._open_count += 1
 
     def take(self) -> int:
         """Wait for an item to end, and return its number."""
+        if self._hits:
+            self._open_count -= 1
+            self.display.count_hits(1)
+            return self._hits.popleft()
         streams = current_streams()
-        while (number := self._crew.take()) is None:
-            self.display.update(0)
+        while (number := self._crew.take(self.display.update)) is None:
+            self.display.update()
+        if self._filters is not None:
+            self._filters.look()
+        if self._cached is not None:
+            self._cached.forget(number)
+            self._cached.give_warnings()
         self._blames_tasks = self._blames_tasks or streams != current_streams()
         self._open_count -= 1
         self.display.update(1)

@@ -209,8 +209,15 @@ def _attributes(own: dict[str, object], methods: Mapping[str, object]) -> dict[s
             found = dict.fromkeys(facts_of(code.__code__).bound_attributes) | found
         elif type(method) is cached_property:
             found[name] = Property(own, name)
-    found |= {k: v for k, v in own.items() if type(found.get(k)) is not Property}
+    found |= {k: v for k, v in own.copy().items() if type(found.get(k)) is not Property}
     return {f"{ATTRIBUTE}{name}>": each for name, each in found.items()}
+
+
+def is_empty(value: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether a value from `parts_behind` is still waiting for a loader to fill it."""
+    if type(value) is Property:
+        return value.name not in value.attributes
+    return value is None or (issubclass(type(value), dict | list | set) and not value)
 
 
 def digest_of_part(label: str, value: Any) -> bytes | None:  # noqa: ANN401 - any object
@@ -218,12 +225,10 @@ def digest_of_part(label: str, value: Any) -> bytes | None:  # noqa: ANN401 - an
 
     Return None if equal values might have different digests in the two processes.
     """
-    if value is None or (issubclass(type(value), dict | list | set) and not value):
+    if is_empty(value):
         return EMPTY
-    if type(value) is Property:
-        return None if value.name in value.attributes else EMPTY
     is_loose = ATTRIBUTE in label or (label.startswith(MAIN) and not _is_flat(value))
-    if type(value) is CACHED or is_loose:
+    if type(value) in (CACHED, Property) or is_loose:
         return None  # the program's objects are sent, and their copies may differ in details
     hasher = _PartHasher(lambda code: getattr(code, "__qualname__", "module"))
     try:

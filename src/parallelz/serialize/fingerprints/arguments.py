@@ -73,7 +73,7 @@ class ArgumentHasher(ValueHasher):
             met[id(code)] = code
             return self._name_of(code)
 
-        reader = ValueHasher(name_of, self._outer, is_former=self._is_former)
+        reader = ValueHasher(name_of, self._outer, is_former=self._is_former, live=self._live)
         reader._write, reader._label, reader._count = stream.extend, self._label, self._count
         reader.arrays, reader._reducers = self.arrays, self._reducers
         reader._add(value)

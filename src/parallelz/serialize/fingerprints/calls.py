@@ -25,9 +25,11 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.pickler import MAIN_HOMES, ByValuePickler
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.fingerprints.agreement import (
+    EMPTY,
     MAIN,
     Expected,
     digest_of_part,
+    is_empty,
     parts_behind,
 )
 from parallelz.serialize.fingerprints.arguments import ArgumentHasher
@@ -40,6 +42,7 @@ from parallelz.serialize.fingerprints.found_by_name import (
     states_of_modules,
 )
 from parallelz.serialize.fingerprints.functions import READ_ENVIRONMENT, Fingerprint
+from parallelz.serialize.fingerprints.live import LiveObjects
 from parallelz.serialize.fingerprints.uses import Use, working_directory
 from parallelz.serialize.fingerprints.values import (
     DIGEST_BYTES,
@@ -99,13 +102,15 @@ class CallKeys:
         Those of the engines. By default, those of this program.
     is_former
         Whether to compute the keys of releases before 0.2.0, which include states of files.
-    at_module
+    at_module, live
         See `Fingerprint`.
 
     Attributes
     ----------
     digest, parts, context
         Of the function.
+    script
+        The global variables of the program.
     code_states
         The digests of what tasks may load by name; see `found_by_name`.
 
@@ -126,9 +131,12 @@ class CallKeys:
         versions: EngineVersions | None = None,
         is_former: bool = False,
         at_module: Callable[[str], object] = len,
+        live: LiveObjects | None = None,
     ) -> None:
-        self._check, self._is_former = check, is_former
-        self._fingerprint = partial(Fingerprint, is_former=is_former, at_module=at_module)
+        self._check, self._is_former, self._live = check, is_former, live
+        self._fingerprint = partial(
+            Fingerprint, is_former=is_former, at_module=at_module, live=live
+        )
         self._function = found = self._fingerprint(function)
         check(found)
         self.versions = versions or EngineVersions({})
@@ -142,14 +150,16 @@ class CallKeys:
             self.digest = DIGEST_START + self.digest[len(DIGEST_START) :]
         self.context = _context_of(found, self.digest)
         self.reads_environment = function is os.getenv or bool(READ_ENVIRONMENT & found.words)
-        self._hasher = ArgumentHasher(self._name_of, found.hasher.seen, is_former=is_former)
+        self._hasher = ArgumentHasher(
+            self._name_of, found.hasher.seen, is_former=is_former, live=live
+        )
         self._others: dict[object, tuple[str, Context, object]] = {}  # code in arguments
         self._met: list[Context] = []  # of the code in the latest call
         self._made, self._repeats = KeyTable(), Counter[bytes]()
         self._file_states: dict[str, bytes] = {}
         self._quoted, self._namespaces = found.quoted, found.namespaces
         scripts = (each for each in self._namespaces if each.get("__name__") in MAIN_HOMES)
-        self._script = next(scripts, None) or script_globals()
+        self.script = next(scripts, None) or script_globals()
         self._quoted_digests: dict[tuple[object, ...], bytes] = {}
         self._shipped_names: set[str] = set()
         self._shipped_classes: dict[int, type] = {}
@@ -167,7 +177,7 @@ class CallKeys:
         """
         if not (self._shipped_names or self._shipped_classes):
             return function
-        names = naming(sorted(self._shipped_names), self._script)
+        names = naming(sorted(self._shipped_names), self.script)
         return partial(call_with_script, (*self._shipped_classes.values(), names), function)
 
     def _note_script(self, found: Fingerprint, digest: bytes) -> None:
@@ -191,7 +201,7 @@ class CallKeys:
 
         Each class counts only for the results of the tasks that unpickle it.
         """
-        for name, value in [*self._script.items()]:
+        for name, value in [*self.script.items()]:
             is_class = issubclass(type(value), type) and value.__qualname__ == name
             if is_class and value.__module__ in MAIN_HOMES:
                 with contextlib.suppress(CannotCache):  # these tasks' results are not stored
@@ -231,9 +241,12 @@ class CallKeys:
         roots = [each for each in roots if is_own(each[0]) and not goes_by_value(each[0])]
         roots = [*dict.fromkeys([*roots, *((MAIN, each) for each in main)])]
         parts = parts_behind(roots, main)
-        values = {
-            k: digest for k, _, v in parts if (digest := digest_of_part(k, v)) is not None
-        }
+        if self._live:  # tasks see these very values, so there is nothing to compare
+            values = {label: EMPTY for label, _, value in parts if is_empty(value)}
+        else:
+            values = {
+                k: digest for k, _, v in parts if (digest := digest_of_part(k, v)) is not None
+            }
         texts = itertools.chain(self.context.paths, sorted(found.texts), found.hasher.texts)
         return Expected(
             name,
@@ -287,7 +300,7 @@ class CallKeys:
         for names in self._namespaces:
             for name in self._quoted.in_text(text, names):
                 words = words_in(text) if type(names[name]) is ModuleType else frozenset()
-                if names is self._script:
+                if names is self.script:
                     if IN_SCRIPT.search(text):
                         self.code_states[ENTRY_POINT] = self.digest
                     if name in self._function.program_names and not words:
@@ -378,6 +391,13 @@ class CallKeys:
         pickler.dump(payload.load(data, frames))
         return payload.lay_out(file.getvalue(), buffers)
 
+    def pickled(self, result: object, context: Context) -> bytes:
+        """Return a result of this program as a plain pickle that is `portable`, too."""
+        pickler = _NamingPickler(file := io.BytesIO(), lambda _: True)  # with its buffers
+        pickler.unique, pickler.live = {**context.unique, **self.context.unique}, self._live
+        pickler.dump(result)
+        return file.getvalue()
+
 
 def digest_of_parts(parts: Mapping[str, bytes]) -> bytes:
     return digest_of([plain_bytes(sorted(parts.items()))])
@@ -415,8 +435,11 @@ class _NamingPickler(ByValuePickler):
     """
 
     unique: Mapping[int, str]
+    live: LiveObjects | None = None
 
     def reducer_override(self, obj: object) -> object:
+        if self.live is not None:
+            self.live.check_part_of_result(obj)
         name = self.unique.get(id(obj))
         return super().reducer_override(obj) if name is None else (_find_unique, (name,))
 

@@ -38,6 +38,8 @@ from parallelz.serialize.fingerprints.environment import (
     state_of_file,
     versions_behind,
 )
+from parallelz.serialize.fingerprints.live import LiveObjects
+from parallelz.serialize.fingerprints.services import address_variables, module_settings
 from parallelz.serialize.fingerprints.values import (
     PLAIN_TYPES,
     ModuleName,
@@ -61,6 +63,12 @@ from parallelz.serialize.reducers.lazy_imports import resolve_imports
 from parallelz.serialize.reducers.sentinels import SENTINELS
 
 _IGNORED = frozenset(["__doc__", "__firstlineno__", "__slotnames__", "__module__"])
+_BUILT_BY_PYDANTIC = frozenset(
+    [
+        *("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__"),
+        *("__pydantic_parent_namespace__", "__pydantic_setattr_handlers__", "__signature__"),
+    ]
+)
 _READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
 _READ_ANY_ATTRIBUTE = frozenset(["getattr", "attrgetter", "vars", "__dict__"])
 _READ_ARGUMENTS = frozenset(["argv", "parse_args", "parse_known_args"])
@@ -75,6 +83,7 @@ _WITH_CONSTANT = frozenset(dis.opname[each] for each in dis.hasconst)
 _ENVIRONMENT_LABEL = "the environment variable "
 _HEAP_TYPE = 1 << 9  # the flag of classes that were not written in C
 VERSION_OF = "the version of "
+SETTING_OF = "a setting of "
 
 _MODULES_IN_KEYS = {
     "map": "parallelz.pool.one_call",
@@ -133,6 +142,8 @@ class Fingerprint:
         Whether to cover what it finds by strings, by `getattr` or as subclasses.
     at_module
         Called with the name of each of the user's modules before some of its code is read.
+    live
+        The rules for a map on threads, or None.
 
     Attributes
     ----------
@@ -169,16 +180,18 @@ class Fingerprint:
         is_former: bool = False,
         with_unnamed: bool = True,
         at_module: Callable[[str], object] = len,
+        live: LiveObjects | None = None,
     ) -> None:
         python = f"{sys.implementation.name} {platform.python_version()}"
         self.parts: dict[str, bytes] = {"the version of Python": _digest(python)}
-        self._is_former, self._at_module = is_former, at_module
+        self._is_former, self._at_module, self._live = is_former, at_module, live
         self.program_names: dict[str, str] = {}
         self.missing: set[str] = set()
         self._provided: set[str] = set()
         self.module_variables: list[tuple[ModuleType, str]] = []
         self.unique: dict[str, object] = {}
-        self.hasher = ValueHasher(self._name_of, is_former=is_former)
+        self.hasher = ValueHasher(self._name_of, is_former=is_former, live=live)
+        self.hasher.hides_secrets = True
         self.labels: dict[int, str] = {}  # of the functions and classes that were found, by id
         self._taken: dict[str, int] = {}
         self.code: list[FunctionType | type] = []  # keeps their ids valid
@@ -235,6 +248,16 @@ class Fingerprint:
         label = self._numbered(label)
         self.parts[label] = self.hasher.digest(value, label, is_lenient=is_lenient)
         return label
+
+    def _put_variable(self, label: str, name: str, value: object, *, is_imported: bool) -> str:
+        """Like `_put`, for the value of the variable or attribute `name`.
+
+        With `is_imported`, each engine creates the value from a source that the key covers, so
+        it need not have a pickle. Threads use the program's own, which may be any client.
+        """
+        if self._live is None:
+            return self._put(label, value, is_lenient=is_imported)
+        return self._put(label, ... if self._live.is_secret(name, value) else value)
 
     def _numbered(self, label: str) -> str:
         count = self._taken[label] = self._taken.get(label, 0) + 1
@@ -390,7 +413,7 @@ class Fingerprint:
 
         The code itself needs no digest, because the sources of its modules cover it.
         """
-        found = _WholeFingerprint(code, self.words, at_module=self._at_module)
+        found = _WholeFingerprint(code, self.words, at_module=self._at_module, live=self._live)
         for module, name in found.module_variables:
             self._add_variable(vars(module), name, module)
         for kind in found.code:
@@ -408,17 +431,23 @@ class Fingerprint:
         if is_dispatcher(function):
             self._put(f"the implementations of {label}", dict(function.registry))  # type: ignore[attr-defined]
             return
-        is_lenient = not is_sent_by_value(function)  # engines create it from its source
-        put = functools.partial(self._put, is_lenient=is_lenient)
+        is_imported = not is_sent_by_value(function)
+        put = functools.partial(self._put, is_lenient=is_imported and not self._live)
         variables = self._add_globals(function, label)
         put(f"the code of {label}", (digest_of_code(code), function.__name__, variables))
         if any(defaults := (function.__defaults__, function.__kwdefaults__)):
             put(f"a default argument of {label}", defaults)
-        if vars(function):
-            put(f"an attribute of {label}", vars(function))
+        if attributes := vars(function):
+            if self._live and "retry_with" in attributes:  # tenacity counts its attempts there
+                attributes = attributes | {"statistics": None}
+            put(f"an attribute of {label}", attributes)
         for place, value in contents_of_cells(function).items():
-            name = f"the variable {code.co_freevars[place]!r} of {label}"
-            put(name, value, is_lenient=is_lenient or is_annotate(function))
+            name = code.co_freevars[place]
+            variable = f"the variable {name!r} of {label}"
+            if is_annotate(function):
+                self._put(variable, value, is_lenient=True)
+            else:
+                self._put_variable(variable, name, value, is_imported=is_imported)
 
     def _add_globals(self, function: FunctionType, label: str) -> list[str]:
         """Hash the globals and imports of a function, as parts of the cache key.
@@ -464,11 +493,12 @@ class Fingerprint:
             if not is_code and (library := module_with(name, value)) is not None:
                 value = ModuleName(library)  # engines use their own, as with `os.environ`
             if module is None:
-                label = self._put(f"the global variable {name!r}", value)
+                label = f"the global variable {name!r}"
+                label = self._put_variable(label, name, value, is_imported=False)
             else:
                 is_imported = not goes_by_value(module.__name__) and module.__spec__ is not None
                 label = f"the variable {module.__name__}.{name}"
-                label = self._put(label, value, is_lenient=is_imported)
+                label = self._put_variable(label, name, value, is_imported=is_imported)
                 self.module_variables += [] if is_code else [(module, name)]
             self._variables[id(names), name] = label
         return label
@@ -476,6 +506,9 @@ class Fingerprint:
     def _add_class(self, kind: type) -> None:
         label, is_lenient = self.labels[id(kind)], not is_sent_by_value(kind)
         attributes = {k: v for k, v in attributes_of_class(kind).items() if k not in _IGNORED}
+        if "__pydantic_core_schema__" in attributes:  # which has the address of the class
+            attributes = {k: v for k, v in attributes.items() if k not in _BUILT_BY_PYDANTIC}
+            attributes["__doc__"] = kind.__doc__  # it is a part of the schema
         fields = vars(kind).get("__dataclass_fields__", {})
         declared = {name: dict(field.metadata) for name, field in fields.items()}
         if annotations := annotations_of(kind) or _inherited_annotations(kind):
@@ -487,7 +520,8 @@ class Fingerprint:
         whole = (type(kind), kind.__bases__, declared, [*attributes])
         self._put(f"the class {label}", whole, is_lenient=is_lenient)
         for name, value in attributes.items():
-            self._put(f"the attribute {label}.{name}", value, is_lenient=is_lenient)
+            attribute = f"the attribute {label}.{name}"
+            self._put_variable(attribute, name, value, is_imported=is_lenient)
 
     # -- modules ---------------------------------------------------------------------------
 
@@ -644,19 +678,29 @@ class Fingerprint:
         may_draw = "matplotlib" in self.packages or not _DRAW.isdisjoint(self.words)
         for name, value in user_modules.current().settings.items():
             if name not in _SETTINGS_WITHOUT_EFFECT and (may_draw or name != "matplotlib"):
-                self._put(f"a setting of {name}", value)
+                self._put(SETTING_OF + name, value)
+        for name, value in module_settings(self.modules).items():
+            self._put(name, value, is_lenient=True)
+        if addresses := address_variables(self.modules | self.packages):
+            self.words.add("environ")  # as if the code read them itself
+            self.texts.update(addresses)
         if not _READ_ARGUMENTS.isdisjoint(self.words):
             self._put("the command line", sys.argv[1:])
         if not READ_ENVIRONMENT.isdisjoint(self.words):
             named = {*self.texts, *_EXPANDED_NAME.findall(" ".join(self.texts))}
             for name in sorted((named | self.hasher.texts).intersection(os.environ)):
-                self._put(_ENVIRONMENT_LABEL + name, os.environ[name])
-        if not _READ_DOCSTRINGS.isdisjoint(self.words):
+                if self._live and self._live.is_secret(name, os.environ[name]):
+                    self.texts.discard(name)  # or it would count as an input of each result
+                    self.hasher.texts.discard(name)
+                else:
+                    self._put(_ENVIRONMENT_LABEL + name, os.environ[name])
+        # Clients send the docstrings and annotations of tools as prompts.
+        if self._live or not _READ_DOCSTRINGS.isdisjoint(self.words):
             self._put("a docstring", [each.__doc__ for each in self.code], is_lenient=True)
 
     def _add_annotations(self) -> None:
         """Add the annotations of the functions, if any code can read them."""
-        if not are_read_by(self.words | self._imported):
+        if not (self._live or are_read_by(self.words | self._imported)):
             return
         for function in filter(is_sent_by_value, self.functions):
             label = f"an annotation of {self.labels[id(function)]}"

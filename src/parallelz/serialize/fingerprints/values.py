@@ -30,6 +30,7 @@ from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.by_value.type_forms import values_of
 from parallelz.serialize.by_value.walk import PARTS_OF
 from parallelz.serialize.conditions import dependent
+from parallelz.serialize.fingerprints.live import LiveObjects, without_memos
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers import unsendable
@@ -54,6 +55,12 @@ _MARSHAL_VERSION = 2  # later versions depend on reference counts and on interni
 _CONTAINERS = (list, dict, set, frozenset)
 _ORDER_DEPTH = 3
 _LARGE_BYTES = 16 * 1024  # larger arrays are read once, even if each item of a map has them
+
+_ADVICE_FOR_THREADS = (
+    ". If tasks write to it, return their data instead, and write that in a loop over"
+    " parallelz.imap. Or keep it in a class whose method __cache_key__ returns what decides"
+    " the results"
+)
 
 Seen = dict[int, tuple[str, object]]
 """Mutable objects by id: where each was first met, and the object, so that its id stays."""
@@ -91,9 +98,13 @@ class ValueHasher:
         The objects of another hasher, to which these values may refer.
     is_former
         Whether to compute the digests of releases before 0.2.0.
+    live
+        The rules for a map on threads, or None.
 
     Attributes
     ----------
+    hides_secrets
+        Whether the secrets in dicts are left out. Those of clients always are.
     texts, guarded
         The strings and the `dependent` functions that it has met.
     paths
@@ -108,8 +119,10 @@ class ValueHasher:
         outer: Seen | None = None,
         *,
         is_former: bool = False,
+        live: LiveObjects | None = None,
     ) -> None:
-        self._is_former = is_former
+        self._is_former, self._live = is_former, live
+        self.hides_secrets = False
         self._name_of = name_of
         self._outer = outer or {}
         self._write: Callable[[Any], object] = len
@@ -226,6 +239,9 @@ class ValueHasher:
 
     def _add_container(self, value: Any) -> None:  # noqa: ANN401 - one of `_CONTAINERS`
         if type(value) is dict:
+            if self._live is not None:
+                hidden = self._live.hidden(value)  # in any case, no result may contain them
+                value = hidden if self.hides_secrets else value
             self._add_items("dict", [*value, *value.values()])
         else:
             items = value if type(value) is list else sorted(value, key=_order_of)
@@ -273,9 +289,10 @@ class ValueHasher:
             if isinstance(error, RecursionError | CannotCache):
                 raise
             if not self._is_lenient:
+                advice = _ADVICE_FOR_THREADS if self._live else ""
                 raise CannotCache(
                     f"{self._label} cannot be checked for changes, because it cannot be pickled"
-                    f" ({text_of(error)}). Create that object inside the function"
+                    f" ({text_of(error)}). Create that object inside the function{advice}"
                 ) from error
             parts = [kind.__name__]
         self._add_items("object", parts)
@@ -290,7 +307,7 @@ class ValueHasher:
         if not is_own(type(method.__self__).__module__):
             return  # the version of its package stands for it
         was_lenient = self._is_lenient
-        self._is_lenient = True  # each engine's import creates it, even with a lock
+        self._is_lenient = not self._live  # each engine's import creates it, even with a lock
         try:
             self._add_items("owner", [method.__self__, getattr(method, "__func__", None)])
         finally:
@@ -323,7 +340,7 @@ class ValueHasher:
         elif issubclass(kind, str):
             self.texts.add(str.__str__(value))
 
-    def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401 - any object
+    def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401, C901 - any object
         """Return the values that stand for an object in its digest, mostly as pickle would.
 
         A class's ``__cache_key__`` takes precedence. What differs between equal objects of some
@@ -332,6 +349,8 @@ class ValueHasher:
         kind: Any = type(value)
         if not self._is_former and (key := getattr(kind, "__cache_key__", None)) is not None:
             return ["__cache_key__", kind, key(value)]
+        if self._live and (parts := self._live.parts_of(value, _bases_of(kind))):
+            return parts
         if kind in (MethodType, BuiltinFunctionType) and (named := by_name(value)):
             module, name = named[1]  # type: ignore[misc]
             return [ModuleName(module), name]  # type: ignore[has-type]
@@ -355,7 +374,8 @@ class ValueHasher:
             return [made[0], {*value}, *made[2:]]  # a subclass, whose order does not count
         if len(made) > 2 and not self._is_former:
             self.texts.update(files_behind(kind, made[2]))
-            made = (*made[:2], steady_state(kind, made[2]), *made[3:])
+            state = without_memos(kind, made[2]) if self._live else made[2]
+            made = (*made[:2], steady_state(kind, state), *made[3:])
         # The fourth and fifth are iterators over the items of a list and of a dict.
         return [
             [*part] if place in (3, 4) and part is not None else part
@@ -453,6 +473,8 @@ _STATES: dict[str, Callable[[Any], object]] = {
     "sklearn.BaseEstimator": lambda state: {
         name: each for name, each in state.items() if name != "_stop_words_id"
     },
+    "pydantic.Decorator": lambda state: state[1] | {"cls_ref": None},  # which has an address
+    "pydantic.TypeAdapter": lambda state: (state["_type"], state["_config"]),
     "lmfit.Parameters": lambda state: {
         **state,
         "unique_symbols": _in_order(state["unique_symbols"]),
