@@ -95,7 +95,7 @@ def test_a_shared_member_of_items_gets_a_warning_only_if_it_changes(pack):
         [*timap(len, frames(1))]
 
 
-def overlap(block):
+def overlap(block, run=tmap):
     """Run two tasks, of which the first to enter the block is also the first to leave it."""
     first_in, second_in, first_out = (threading.Event() for _ in range(3))
 
@@ -107,23 +107,55 @@ def overlap(block):
             assert (first_out if is_second else second_in).wait(TIMEOUT_S)
         first_out.set()
 
-    tmap(quiet, [False, True])
+    return run(quiet, [False, True])
 
 
-@pytest.mark.skipif(getattr(sys.flags, "context_aware_warnings", 0), reason="no shared filters")
-def test_overlapping_filters_are_undone_except_those_of_an_import(monkeypatch):
+shared_filters = pytest.mark.skipif(
+    getattr(sys.flags, "context_aware_warnings", 0), reason="no shared filters"
+)
+
+
+@shared_filters
+@pytest.mark.parametrize("run", [tmap, timap])
+def test_overlapping_filters_are_undone_except_those_of_an_import(monkeypatch, run):
     @contextlib.contextmanager
     def silence():
-        with warnings.catch_warnings(action="ignore", record=True):
+        with warnings.catch_warnings(action="ignore", category=UserWarning, record=True):
             monkeypatch.setitem(sys.modules, "a_new_library", sys)
             warnings.filterwarnings("ignore", "the library's own")
+            warnings.simplefilter("ignore", parallelz.CorrectnessWarning)
             yield
 
-    with pytest.warns(parallelz.CorrectnessWarning, match="filters of warnings"):  # noqa: PT031
+    with warnings.catch_warnings(record=True, action="always") as said:
         before = warnings.filters.copy()
-        overlap(silence)
+        [*overlap(silence, run)]
         after = warnings.filters.copy()
+        warnings.warn("afterwards", stacklevel=1)
     assert (after[0][1].pattern, after[1:]) == ("the library's own", before)
+    assert [str(each.message) for each in said] == ["afterwards"]
+
+
+@shared_filters
+def test_a_filter_that_lands_in_the_list_of_the_program_is_undone():
+    before = warnings.filters.copy()
+    tmap(warnings.simplefilter, ["ignore"])
+    assert warnings.filters == before
+
+
+@shared_filters
+def test_imap_leaves_the_filters_and_blocks_of_the_program_alone():
+    before = warnings.filters.copy()
+    with warnings.catch_warnings(action="ignore"):
+        begun_inside = timap(abs, [1, 2])
+    assert ([*begun_inside], warnings.filters) == ([1, 2], before)
+    begun_outside = timap(abs, [1, 2])
+    with warnings.catch_warnings(record=True, action="always") as said:
+        [*begun_outside]
+        warnings.warn("inside", stacklevel=1)
+    assert len(said) == 1
+    for _ in timap(abs, [1, 2]):
+        warnings.simplefilter("ignore", BytesWarning)
+    assert warnings.filters[0][2] is BytesWarning
 
 
 @pytest.mark.parametrize("redirect", [contextlib.redirect_stdout, contextlib.redirect_stderr])

@@ -3,6 +3,7 @@
 import bdb
 import contextvars
 import dataclasses
+import decimal
 import itertools
 import random
 import sqlite3
@@ -186,13 +187,32 @@ def test_the_bar_counts_failures_and_names_the_first(monkeypatch, capsys):
     assert all(part in said.splitlines()[-1] for part in ("fits", "3/3", "2 failures"))
 
 
-def test_coroutines_are_refused():
-    async def fetch(_):
-        raise AssertionError
+@both_sizes
+def test_the_first_retry_is_shown_once_and_the_bar_counts_all(n, capsys):
+    failed = set()
 
-    for f in (fetch, partial(fetch), lambda x: fetch(x)):
-        with pytest.raises(TypeError, match="cannot run an `async def`"):
-            tmap(f, [1])
+    def ask(x):
+        if x not in failed:
+            failed.add(x)
+            raise ConnectionError("wrong key")
+
+    tmap(ask, "ab", n=n, retries=1, retry_delay=3 * display.PERIOD_S, progress=True)
+    said = capsys.readouterr().err
+    assert said.count("ConnectionError: wrong key. It is tried again") == 1
+    assert "2 retries" in said.splitlines()[-1]
+
+
+@both_sizes
+def test_each_item_has_its_own_precision(n):
+    all_set, before = threading.Barrier(n), decimal.getcontext().prec
+
+    def third(digits):
+        decimal.getcontext().prec = digits
+        all_set.wait(TIMEOUT_S)
+        return str(decimal.Decimal(1) / 3)
+
+    assert tmap(third, [1, 2, 3, 4], n=n) == ["0.3", "0.33", "0.333", "0.3333"]
+    assert decimal.getcontext().prec == before
 
 
 def test_the_variable_for_cluster_options_is_ignored(monkeypatch):

@@ -140,18 +140,21 @@ class Observer:
         expected = self._expected
         known = {id(value) for _, _, value in self._parts()}
         for each in walk(function, _members_of, inside=used_by):
-            parts = [each] if type(each) is CACHED else []
-            if self._caller is not None:  # on engines, each task gets these as they were sent
-                parts += _carried_by(each)
+            parts = [each] if type(each) is CACHED or _is_closure(each) else []
+            if self._caller is not None:  # on engines, each task gets its own copy of these
+                parts += _bound_data(each)
             for part in parts:
                 if id(part) not in known:
                     known.add(id(part))
                     self._held[f"<held {expected.digest.hex()} {len(self._held)}>"] = part
         roots = [(MAIN, name) for name in self._held]
         expected.roots.extend(roots)
-        if self._caller is not None:
-            found = parts_behind(roots, self._held)
-            expected.values.update((label, EMPTY) for label, _, v in found if is_empty(v))
+        for label, _, value in parts_behind(roots, self._held):
+            memory = _memories.get(label)
+            is_tracked = memory is not None and memory.mark == _mark_of(value)
+            # A list collects results, and would tie each to the files of all earlier ones.
+            if type(value) not in (CACHED, list) and (is_empty(value) or is_tracked):
+                expected.values[label] = EMPTY
 
     def begin(self, arguments: Iterable[object]) -> Task:
         texts = [*_strings_in([*arguments])]
@@ -437,11 +440,15 @@ def _members_of(data: Any) -> list[object]:  # noqa: ANN401 - any object
     return []
 
 
-def _carried_by(code: Any) -> list[object]:  # noqa: ANN401 - whatever `walk` yields
-    """Return the roots of the data in a closure, a partial or the object of a method."""
-    if type(code) is FunctionType:
-        return [code] if code.__closure__ and is_own(code.__globals__.get("__name__")) else []
-    parts = PARTS_OF[type(code)](code) if type(code) in PARTS_OF else ()
+def _is_closure(code: object) -> bool:
+    if type(code) is not FunctionType:
+        return False
+    return bool(code.__closure__) and is_own(code.__globals__.get("__name__"))
+
+
+def _bound_data(wrapper: object) -> list[object]:
+    """Return the containers and the user's objects in a partial or a bound method."""
+    parts = PARTS_OF[type(wrapper)](wrapper) if type(wrapper) in PARTS_OF else ()
     return [k for k in parts if type(k) in (list, dict, set) or is_own(type(k).__module__)]
 
 

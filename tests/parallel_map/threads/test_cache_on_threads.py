@@ -1,0 +1,553 @@
+"""``cache=`` on threads, with clients from the standard library. `services/` has the others."""
+
+import contextlib
+import errno
+import itertools
+import os
+import sys
+import threading
+import tracemalloc
+import warnings
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pytest
+from helpers_web_service import KEY, OTHER_KEY, defined
+
+import parallelz
+from parallelz import CorrectnessWarning, PerformanceWarning
+from parallelz.errors import CannotCache
+from parallelz.store.result_cache import Shelf
+
+TIMEOUT_S = 60
+
+GET = """
+import contextlib, functools, json, os, threading, urllib.error, urllib.request
+def get(path, **headers):
+    try:
+        response = urllib.request.urlopen(urllib.request.Request(URL + path, None, headers))
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
+    with response:
+        return json.load(response)["text"]
+"""
+
+
+@pytest.fixture
+def script(service):
+    return lambda source, **values: defined(GET + source, URL=service.url + "/", **values)
+
+
+@pytest.fixture
+def cached_imap(cached_map):
+    return partial(parallelz.imap, **cached_map.keywords)
+
+
+def stored_bytes():
+    return b"".join(each.read_bytes() for each in Path("cache").rglob("*") if each.is_file())
+
+
+def test_map_imap_and_any_n_share_their_results(
+    service, script, cached_map, cached_imap, capsys
+):
+    get = script("")["get"]
+    first = cached_map(get, "abc")
+    assert cached_map(get, "abcd", n=1)[:3] == first
+    assert "Found 3 of 4 results of get in the cache\n" in capsys.readouterr().err
+    assert [*cached_imap(get, iter("eab"))][1:] == first[:2]
+    assert sorted(cached_imap(get, "cab", ordered=False)) == first
+    assert service.paid == 5
+
+
+def test_equal_items_are_asked_once_each(service, script, cached_map):
+    get = script("")["get"]
+    cached_map(get, "aa")
+    cached_map(get, "aaa")
+    assert service.paid == 3
+
+
+def test_a_seed_of_the_serial_mode_has_its_own_results(cached_map):
+    draw = defined("import parallelz\ndef draw(_): return parallelz.rng().random()")["draw"]
+    numbers = cached_map(draw, range(3), seed=1)
+    assert cached_map(draw, range(3), seed=1, n=1) == numbers
+    assert cached_map(draw, range(3), seed=2) != numbers
+    assert len(parallelz.Cache("cache").list()) == 3
+
+
+@pytest.mark.parametrize("is_lazy", [False, True])
+def test_the_reason_comes_before_the_first_request(
+    service, script, cached_map, cached_imap, capsys, is_lazy
+):
+    names = script("def ask(x): return get(MODEL + x)", MODEL="small")
+    run = (lambda *args: [*cached_imap(*args)]) if is_lazy else cached_map
+    run(names["ask"], "ab")
+    names["MODEL"], said = "large", []
+    service.after_answer = lambda: said.append(capsys.readouterr().err)
+    assert run(names["ask"], "ab") == ["/largea None ", "/largeb None "]
+    assert "the global variable 'MODEL' has changed" in said[0]
+
+
+def test_imap_mentions_its_hits_at_the_first(script, cached_map, cached_imap, capsys):
+    get = script("")["get"]
+    cached_map(get, "abc")
+    results = cached_imap(get, iter("abcd"), n=1)
+    next(results)
+    assert "Found results of get in the cache, 3 in all" in capsys.readouterr().err
+    assert len([*results]) == 3
+    assert "Found 3 of 4" in capsys.readouterr().err
+
+
+def test_imap_keeps_nothing_but_a_key_for_each_item(cached_imap):
+    padded = defined("def padded(x): return 'x' * 1000")["padded"]
+    results = cached_imap(padded, itertools.count(), n=1)
+    next(results)
+    tracemalloc.start()
+    try:
+        for _ in range(500):
+            next(results)
+        assert tracemalloc.get_traced_memory()[0] < 500 * 500
+    finally:
+        tracemalloc.stop()
+        results.close()
+
+
+def test_hits_do_not_count_for_the_rate(script, cached_map, capsys):
+    get = script("")["get"]
+    cached_map(get, "abc")
+    cached_map(get, "abc", progress=True)
+    last = capsys.readouterr().err.splitlines()[-1]
+    assert "3/3" in last
+    assert "task/s" not in last
+
+
+def test_arrays_stay_writable_and_objects_keep_their_class(cached_map):
+    source = "class Fit:\n    pass\ndef fit(x): return Fit(), np.zeros(x)"
+    for _ in range(2):
+        names = defined(source, np=np)
+        [(fit, array)] = cached_map(names["fit"], [100_000])
+        array[0] = 1
+        assert type(fit) is names["Fit"]
+    assert parallelz.Cache("cache").list()[0].result_count == 1
+
+
+def test_check_notices_a_result_that_is_old(cached_map, monkeypatch):
+    monkeypatch.setattr(np, "answer", 1, raising=False)
+    look = defined("def look(_): return np.answer", np=np)["look"]
+    cached_map(look, [0])
+    np.answer = 2
+    with pytest.warns(CorrectnessWarning, match="1 in the cache"):
+        cached_map(look, [0], check=True, seed=None)
+
+
+# -- what counts ---------------------------------------------------------------------------
+
+SECRETS = {
+    "variable": ("API_KEY = key\ndef ask(x): return get(x, Authorization=API_KEY)"),
+    "entry": "H = {'Authorization': f'Bearer {key}'}\ndef ask(x): return get(x, **H)",
+    "attribute": (
+        "class Api:\n"
+        "    def __init__(self, key): self.access_token = key\n"
+        "    def ask(self, x): return get(x, Authorization=self.access_token)\n"
+        "ask = Api(key).ask"
+    ),
+    "closure": "ask = (lambda api_key: lambda x: get(x, Authorization=api_key))(key)",
+    "environment": "def ask(x): return get(x, Authorization=os.environ['OUR_API_KEY'])",
+}
+
+
+@pytest.mark.parametrize("place", SECRETS)
+def test_a_new_key_costs_nothing(service, script, cached_map, monkeypatch, place):
+    for key in KEY, OTHER_KEY:
+        monkeypatch.setenv("OUR_API_KEY", key)
+        cached_map(script(SECRETS[place], key=key)["ask"], "ab")
+    assert service.paid == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("max_tokens", "12"),
+        ("sort_key", "ab"),
+        ("password", "ab"),
+        ("PRIOR_AUTHORIZATION", ["Is this a request?", "Is this a refusal?"]),
+    ],
+)
+def test_other_strings_count(cached_map, name, values):
+    for value in values:
+        look = defined(f"def look(_): return {name}", **{name: value})["look"]
+        assert cached_map(look, [0]) == [value]
+
+
+def test_a_key_in_an_item_counts(cached_map):
+    for key in KEY, OTHER_KEY:
+        assert cached_map(lambda it: it["api_key"][-7:], [{"api_key": key}]) == [key[-7:]]
+
+
+@pytest.mark.parametrize(
+    ("source", "item"),
+    [
+        ("def echo(x): return {'sent': API_KEY}", "x"),
+        ("def echo(x): return x", {"api_key": KEY}),
+    ],
+)
+def test_a_result_with_a_key_is_not_stored(cached_map, capsys, source, item):
+    echo = defined(source, API_KEY=KEY)["echo"]
+    for _ in range(2):
+        with pytest.warns(PerformanceWarning, match="contain an API key"):
+            assert cached_map(echo, [item]) == [echo(item)]
+    assert "its result could not be stored (they contain" in capsys.readouterr().err
+    assert KEY.encode() not in stored_bytes()
+
+
+def test_locks_count_by_their_type(service, script, cached_map):
+    source = (
+        "lock, slots, own = threading.Lock(), threading.Semaphore(size), threading.local()\n"
+    )
+    source += "def ask(x):\n    with lock, slots:\n        own.last = x\n    return get(x)"
+    for size in 1, 2:
+        cached_map(script(source, size=size)["ask"], "ab")
+    assert service.paid == 2
+
+
+def test_context_variables_count_by_their_value(cached_map):
+    source = "import contextvars\nunit = contextvars.ContextVar('unit')\n"
+    names = defined(source + "def show(x): return f'{x} {unit.get()}'")
+    for unit in "m", "km":
+        token = names["unit"].set(unit)
+        assert cached_map(names["show"], [1]) == [f"1 {unit}"]
+        names["unit"].reset(token)
+
+
+@pytest.mark.parametrize("edit", [("Add one.", "Add two."), ("int", "float")])
+def test_the_description_of_a_tool_counts(service, script, cached_map, edit):
+    source = "def tool(x: int):\n    'Add one.'\ndef ask(x): return get(x, Tool=tool.__name__)"
+    cached_map(script(source)["ask"], "a")
+    cached_map(script(source.replace(*edit))["ask"], "a")
+    assert service.paid == 2
+
+
+@pytest.mark.parametrize("place", ["OUT = {}", "class Sink:\n    out = {}\nOUT = Sink"])
+@pytest.mark.parametrize("made", ["open('out.txt', 'w')", "sqlite3.connect(':memory:')"])
+def test_an_object_without_a_pickle_is_refused_in_a_module(
+    cached_map, monkeypatch, place, made
+):
+    monkeypatch.syspath_prepend(os.getcwd())
+    source = f"import sqlite3\nopened = {made}\n{place.format('opened')}\n"
+    Path("writing.py").write_text(source + "def write(x): raise AssertionError(OUT)")
+    import writing
+
+    with contextlib.closing(writing.opened), pytest.raises(CannotCache, match="loop over"):
+        try:
+            cached_map(writing.write, [1])
+        finally:
+            del sys.modules["writing"]
+
+
+# -- files ---------------------------------------------------------------------------------
+
+
+def test_an_edited_document_repeats_one_item(service, script, cached_map, capsys):
+    source = "def ask(k):\n    with open(f'{k}.txt') as file:\n        return get(file.read())"
+    ask = script(source)["ask"]
+    for number in range(20):
+        Path(f"{number}.txt").write_text(f"old{number}")
+    cached_map(ask, range(20))
+    Path("7.txt").write_text("new")
+    assert cached_map(ask, range(20))[7] == "/new None "
+    assert service.paid == 21
+    assert "Item 7 of ask is not in the cache: 7.txt has changed" in capsys.readouterr().err
+
+
+def test_a_function_of_a_library_has_its_files(cached_map):
+    Path("names.txt").write_text("1")
+    for number in 1, 22:
+        Path("table.txt").write_text(str(number))
+        assert cached_map(np.loadtxt, ["table.txt"]) == [number]
+
+
+def test_a_deleted_output_repeats_one_item(service, script, cached_map):
+    source = "def save(k):\n    with open(f'{k}.out', 'w') as file:\n        file.write(get(k))"
+    save = script(source)["save"]
+    cached_map(save, "abc")
+    os.remove("b.out")
+    cached_map(save, "abc")
+    assert (Path("b.out").read_text(), service.paid) == ("/b None ", 4)
+
+
+READ = "\ndef read(name):\n    with open(name + '.txt') as file:\n        return file.read()\n"
+LOADERS = {
+    "global": "load = functools.cache(read)\nf = lambda x: load('prompt') + x",
+    "closure": "f = (lambda load: lambda x: load('prompt') + x)(functools.cache(read))",
+    "argument": "f = functools.partial(lambda load, x: load('prompt') + x, functools.cache(read))",
+    "method": (
+        "class Asker:\n"
+        "    @staticmethod\n"
+        "    @functools.cache\n"
+        "    def load(): return read('prompt')\n"
+        "    def ask(self, x): return self.load() + x\n"
+        "f = Asker().ask"
+    ),
+    "attribute": (
+        "class Asker:\n"
+        "    @functools.cached_property\n"
+        "    def prompt(self): return read('prompt')\n"
+        "    def ask(self, x): return self.prompt + x\n"
+        "f = Asker().ask"
+    ),
+    "dictionary": (
+        "def main():\n"
+        "    memo = {}\n"
+        "    def f(x):\n"
+        "        if not memo: memo['prompt'] = read('prompt')\n"
+        "        return memo['prompt'] + x\n"
+        "    return f\n"
+        "f = main()"
+    ),
+}
+
+
+@pytest.mark.filterwarnings("ignore:tasks of .* change")
+@pytest.mark.parametrize(
+    "context", ["threads", pytest.param(None, marks=[pytest.mark.process, pytest.mark.slow])]
+)
+@pytest.mark.parametrize("loader", LOADERS)
+def test_a_file_behind_a_memo_counts_for_all_items(cached_map, loader, context):
+    for prompt in "Who is ", "Where is ":
+        Path("prompt.txt").write_text(prompt)
+        f = defined("import functools" + READ + LOADERS[loader])["f"]
+        assert cached_map(f, "abc", context=context, n=1) == [prompt + x for x in "abc"]
+
+
+def test_a_task_that_overtakes_the_one_that_filled_a_memo_has_its_file(cached_map):
+    source = """
+class Gates:
+    def __init__(self): self.filled, self.overtaken = threading.Event(), threading.Event()
+    def __cache_key__(self): return None
+gates, load = Gates(), functools.cache(read)
+def f(x):
+    if x == "slow":
+        prompt = load("prompt")
+        gates.filled.set()
+        gates.overtaken.wait(60)
+        return prompt
+    gates.filled.wait(60)
+    return load("prompt")
+"""
+    for prompt in "old", "new text":
+        Path("prompt.txt").write_text(prompt)
+        names = defined("import functools, threading" + READ + source)
+        results = parallelz.imap(
+            names["f"], ["slow", "quick"], ordered=False, **cached_map.keywords
+        )
+        assert next(results) == prompt
+        assert names["gates"].filled.is_set(), "the quick item was found in the cache"
+        names["gates"].overtaken.set()
+        assert [*results] == [prompt]
+
+
+def test_what_the_loop_reads_is_no_input_of_tasks(service, script, cached_imap):
+    get = script("")["get"]
+    for text in "old", "new text":
+        Path("notes.txt").write_text(text)
+        for _ in cached_imap(get, "abcdefgh"):
+            Path("notes.txt").read_text()
+    assert service.paid == 8
+    assert os.stat.__class__ is len.__class__, "the original is back"
+
+
+# -- side effects --------------------------------------------------------------------------
+
+
+def test_a_change_of_a_variable_is_named_in_each_run(cached_map):
+    for expected in [1, 2], []:
+        names = defined("rows = []\ndef note(x):\n    rows.append(x)\n    return x")
+        with pytest.warns(CorrectnessWarning, match="change the global variable 'rows'"):
+            assert cached_map(names["note"], [1, 2], n=1) == [1, 2]
+        assert names["rows"] == expected
+
+
+@pytest.mark.parametrize("condition", ["True", "x == 29"])
+def test_tasks_that_only_change_a_variable_run_again(cached_map, condition):
+    for _ in range(2):
+        names = defined(f"rows = []\ndef note(x):\n    if {condition}: rows.append(x)")
+        with warnings.catch_warnings(record=True, action="always") as said:
+            cached_map(names["note"], range(30))
+        assert 29 in names["rows"]
+        assert CorrectnessWarning in [each.category for each in said]
+
+
+@pytest.mark.parametrize("are_shared", [False, True])
+def test_a_change_of_the_items_is_named(cached_map, are_shared):
+    note = defined("def note(x, rows):\n    rows.append(x)\n    return x")["note"]
+    lists = [[]] * 200 if are_shared else [[], []]
+    with pytest.warns(CorrectnessWarning, match="change their items"):
+        cached_map(note, range(len(lists)), lists)
+
+
+# -- errors that tasks catch ---------------------------------------------------------------
+
+CATCHING = {
+    "except": "def ask(x):\n    try:\n        return get(x)\n    except Exception:\n        return",
+    "suppress": "def ask(x):\n    with contextlib.suppress(OSError):\n        return get(x)",
+    "wrapped": """
+def fetch(x):
+    try:
+        return get(x)
+    except OSError as error:
+        raise RuntimeError from error
+def ask(x):
+    try:
+        return fetch(x)
+    except RuntimeError:
+        return None
+""",
+    "given up": """
+def fetch(x):
+    for _ in range(2):
+        with contextlib.suppress(OSError):
+            return get(x)
+    raise LookupError
+def ask(x):
+    with contextlib.suppress(LookupError):
+        return fetch(x)
+""",
+    "coroutine": """
+async def ask(x):
+    try:
+        return get(x)
+    except OSError:
+        return None
+""",
+    "gathered": """
+import asyncio
+async def fetch(x):
+    return get(x)
+async def ask(x):
+    [answer] = await asyncio.gather(fetch(x), return_exceptions=True)
+    return answer if isinstance(answer, str) else None
+""",
+}
+
+untraced = pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
+
+
+@untraced
+@pytest.mark.parametrize("n", [1, 4])
+@pytest.mark.parametrize("kind", CATCHING)
+def test_placeholders_are_not_stored(service, script, cached_map, capsys, kind, n):
+    ask, service.credit = script(CATCHING[kind])["ask"], 3
+    with pytest.warns(PerformanceWarning, match="has caught .* may be placeholders"):
+        assert cached_map(ask, "abcde", n=n).count(None) == 2
+    service.credit = 5
+    assert cached_map(ask, "abcde", n=n) == [f"/{x} None " for x in "abcde"]
+    assert "is not in the cache: it had caught" in capsys.readouterr().err
+    assert sys.gettrace() is None
+
+
+@untraced
+def test_a_success_after_a_retry_is_stored(service, script, cached_map):
+    source = "def ask(x):\n    while True:\n        with contextlib.suppress(OSError):\n"
+    ask = script(source + "            return get(x)")["ask"]
+    service.credit, attempts = 0, itertools.count()
+    service.after_answer = lambda: setattr(service, "credit", next(attempts) // 2)
+    assert cached_map(ask, "a") == cached_map(ask, "a") == ["/a None "]
+    assert service.paid == 1
+
+
+@untraced
+def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
+    source = (
+        "def ask(x):\n    with contextlib.suppress(ValueError):\n        return int(get(x))"
+    )
+    ask = script(source)["ask"]
+    assert cached_map(ask, "a") == cached_map(ask, "a") == [None]
+    assert service.paid == 1
+
+
+@untraced
+def test_a_computation_is_not_traced(cached_map):
+    source = "import sys\ndef f(x):\n    try:\n        return sys.gettrace()\n    except OSError: pass"
+    assert cached_map(defined(source)["f"], [1]) == [None]
+
+
+@untraced
+def test_another_tracer_stays_and_gets_one_warning(script, cached_map):
+    def tracer(*_):
+        return None
+
+    ask = script(CATCHING["except"])["ask"]
+    sys.settrace(tracer)
+    try:
+        with pytest.warns(CorrectnessWarning, match="under a debugger") as said:
+            cached_map(ask, "ab", n=1)
+        assert (len(said), sys.gettrace()) == (1, tracer)
+    finally:
+        sys.settrace(None)
+
+
+# -- trouble with the store ----------------------------------------------------------------
+
+
+def test_an_error_keeps_the_answers_before_it(service, script, cached_map):
+    get, service.credit = script("")["get"], 10
+    with pytest.raises(OSError, match="503"):
+        cached_map(get, map(str, range(30)))
+    service.credit = 30
+    assert cached_map(get, map(str, range(30))) == [f"/{x} None " for x in range(30)]
+
+
+def test_a_full_disk_fails_no_item(service, script, cached_map, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    get = script("")["get"]
+    cached_map(get, "ab")
+    with monkeypatch.context() as patch:
+        patch.setattr(Shelf, "_make_room", refuse)
+        with pytest.warns(PerformanceWarning, match="No space left") as said:
+            answers = cached_map(get, "abcd")
+    assert (len(said), cached_map(get, "abcd"), service.paid) == (1, answers, 6)
+
+
+def test_a_cache_that_cannot_be_made_fails_no_item(cached_map):
+    Path("file").touch()
+    with pytest.warns(PerformanceWarning, match="not being cached"):
+        assert cached_map(abs, [-1], cache="file/cache") == [1]
+
+
+def test_half_a_record_costs_one_item(service, script, cached_map):
+    get = script("")["get"]
+    answers = cached_map(get, "abc", n=1)
+    [log] = Path("cache").rglob("*.log")
+    log.with_name("cut.log").write_bytes(log.read_bytes()[:-3])
+    log.unlink()
+    assert (cached_map(get, "abc"), service.paid) == (answers, 4)
+
+
+def test_a_stream_is_returned_unread_and_not_stored(cached_map):
+    words = defined("def words(text):\n    yield from text.split()")["words"]
+    with pytest.warns(PerformanceWarning, match="cannot pickle 'generator'"):
+        assert [*cached_map(words, ["a b"])[0]] == ["a", "b"]
+
+
+def test_a_result_that_cannot_be_loaded_is_computed_again(cached_map, capsys):
+    source = (
+        "class Odd:\n    def __reduce__(self): return int, ('x',)\ndef odd(_): return Odd()"
+    )
+    names = defined(source)
+    for _ in range(2):
+        assert type(cached_map(names["odd"], [0])[0]) is names["Odd"]
+    assert "its result cannot be loaded (ValueError" in capsys.readouterr().err
+
+
+def test_two_maps_at_once_lose_nothing(service, script, cached_map):
+    get, halves = script("")["get"], ["abcdef", "ghijkl"]
+    threads = [threading.Thread(target=cached_map, args=[get, each]) for each in halves]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(TIMEOUT_S)
+    cached_map(get, "".join(halves))
+    assert service.paid == 12
