@@ -44,6 +44,11 @@ def test_dag_of_waits_holds_the_order(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "dag_of_waits.png")
 
 
+def test_resumed_requests_pay_for_no_answer_twice() -> None:
+    rows = rows_of(run_example("resumed_requests", "--questions", 100), "run")
+    assert texts(rows, -1) == ["70", "30", "0", "100"]
+
+
 def test_pi_digits_are_right(tmp_path: Path) -> None:
     said = run_example("pi_digits", "--engines", 2, "--output", tmp_path, "--digits", 1000)
     assert texts(rows_of(said, "digit"), 1) == PI_DIGIT_COUNTS

@@ -1,6 +1,5 @@
 """``cache=`` on threads, with clients from the standard library. `services/` has the others."""
 
-import contextlib
 import errno
 import itertools
 import os
@@ -138,7 +137,7 @@ def test_check_notices_a_result_that_is_old(cached_map, monkeypatch):
     cached_map(look, [0])
     np.answer = 2
     with pytest.warns(CorrectnessWarning, match="1 in the cache"):
-        cached_map(look, [0], check=True, seed=None)
+        cached_map(look, [0], check=True)
 
 
 # -- what counts ---------------------------------------------------------------------------
@@ -238,11 +237,11 @@ def test_an_object_without_a_pickle_is_refused_in_a_module(
     Path("writing.py").write_text(source + "def write(x): raise AssertionError(OUT)")
     import writing
 
-    with contextlib.closing(writing.opened), pytest.raises(CannotCache, match="loop over"):
-        try:
+    try:
+        with pytest.raises(CannotCache, match="loop over"):
             cached_map(writing.write, [1])
-        finally:
-            del sys.modules["writing"]
+    finally:
+        sys.modules.pop("writing").opened.close()
 
 
 # -- files ---------------------------------------------------------------------------------
@@ -261,7 +260,6 @@ def test_an_edited_document_repeats_one_item(service, script, cached_map, capsys
 
 
 def test_a_function_of_a_library_has_its_files(cached_map):
-    Path("names.txt").write_text("1")
     for number in 1, 22:
         Path("table.txt").write_text(str(number))
         assert cached_map(np.loadtxt, ["table.txt"]) == [number]
@@ -280,7 +278,7 @@ READ = "\ndef read(name):\n    with open(name + '.txt') as file:\n        return
 LOADERS = {
     "global": "load = functools.cache(read)\nf = lambda x: load('prompt') + x",
     "closure": "f = (lambda load: lambda x: load('prompt') + x)(functools.cache(read))",
-    "argument": "f = functools.partial(lambda load, x: load('prompt') + x, functools.cache(read))",
+    "argument": "f = functools.partial(lambda g, x: g('prompt') + x, functools.cache(read))",
     "method": (
         "class Asker:\n"
         "    @staticmethod\n"
@@ -389,7 +387,7 @@ def test_a_change_of_the_items_is_named(cached_map, are_shared):
 # -- errors that tasks catch ---------------------------------------------------------------
 
 CATCHING = {
-    "except": "def ask(x):\n    try:\n        return get(x)\n    except Exception:\n        return",
+    "except": "def ask(x):\n    try: return get(x)\n    except Exception: return",
     "suppress": "def ask(x):\n    with contextlib.suppress(OSError):\n        return get(x)",
     "wrapped": """
 def fetch(x):
@@ -468,7 +466,7 @@ def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
 
 @untraced
 def test_a_computation_is_not_traced(cached_map):
-    source = "import sys\ndef f(x):\n    try:\n        return sys.gettrace()\n    except OSError: pass"
+    source = "import sys\ndef f(x):\n    try: return sys.gettrace()\n    except OSError: pass"
     assert cached_map(defined(source)["f"], [1]) == [None]
 
 

@@ -150,7 +150,7 @@ def test_imap_leaves_the_filters_and_blocks_of_the_program_alone():
     assert ([*begun_inside], warnings.filters) == ([1, 2], before)
     begun_outside = timap(abs, [1, 2])
     with warnings.catch_warnings(record=True, action="always") as said:
-        [*begun_outside]
+        assert [*begun_outside] == [1, 2]
         warnings.warn("inside", stacklevel=1)
     assert len(said) == 1
     for _ in timap(abs, [1, 2]):

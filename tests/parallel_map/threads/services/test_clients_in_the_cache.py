@@ -131,7 +131,8 @@ def rules(name):
 
 def ask(question):
     messages = [{"role": "user", "content": f"{rules('rules')} Answer this: {question}"}]
-    return client.chat.completions.parse(model=MODEL, messages=messages, response_format=Verdict)
+    parse = client.chat.completions.parse
+    return parse(model=MODEL, messages=messages, response_format=Verdict)
 
 size = 4
 """
@@ -204,7 +205,7 @@ def test_the_address_of_a_client_that_tasks_create_counts(
     service, cached_map, monkeypatch, context
 ):
     pytest.importorskip("openai")
-    source = f"import openai\ndef ask(x):\n    with openai.OpenAI() as client:\n        return {CHAT}"
+    source = f"import openai\ndef ask(x):\n    with openai.OpenAI() as client: return {CHAT}"
     ask = defined(source)["ask"]
     monkeypatch.setenv("OPENAI_API_KEY", KEY)
     for place in "laptop", "cluster", "laptop":
@@ -289,7 +290,9 @@ def ask(x):
 
 
 @pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
-def test_tenacity_has_its_successes_stored_but_not_its_placeholders(service, cached_map, monkeypatch):
+def test_tenacity_has_its_successes_stored_but_not_its_placeholders(
+    service, cached_map, monkeypatch
+):
     monkeypatch.setattr("tqdm.tqdm.monitor_interval", 0)  # a thread that would stay
     pytest.importorskip("rich")
     pytest.importorskip("tenacity")
