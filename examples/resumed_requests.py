@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import math
+import os
 import threading
 import time
 import urllib.error
@@ -56,8 +57,7 @@ class Handler(BaseHTTPRequestHandler):
 def ask(question: str, *, url: str, model: str) -> str:
     """Return the service's answer. An error escapes, so that it is never stored."""
     request = json.dumps({"model": model, "question": question}).encode()
-    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with without_proxy.open(url, request, timeout=60) as response:
+    with urllib.request.urlopen(url, request, timeout=60) as response:
         return str(response.read().decode())
 
 
@@ -70,7 +70,7 @@ def run_once(service: Service, model: str, questions: Sequence[str], cache: str)
         )
     except urllib.error.HTTPError as error:
         print(f"The run has ended with {error}")
-        return len(parallelz.finished_results(error))
+        return len(parallelz.finished_results())
     common.check("the answers", answers == [f"{model}: {each.upper()}" for each in questions])
     return len(answers)
 
@@ -87,6 +87,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         ("once more", "small", math.inf),
         ("with a new model", "large", math.inf),
     ]
+    os.environ["no_proxy"] = "127.0.0.1"
     rows = []
     with Service() as service, TemporaryDirectory(prefix="parallelz-example-") as cache:
         threading.Thread(target=service.serve_forever, daemon=True).start()

@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import NamedTuple
 
-from parallelz.client.cache.calls import cache_of
 from parallelz.client.cache.entries import Entries, Stamps
 from parallelz.client.cache.files import ThisHost
 from parallelz.client.cache.messages import (
@@ -41,12 +40,16 @@ from parallelz.serialize.fingerprints.uses import working_directory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.store.log_files import Stored
-from parallelz.store.result_cache import auxiliary_key, name_of
+from parallelz.store.result_cache import auxiliary_key, cache_of, name_of
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.safe_writes import write_news
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.signals.signal_errors import pass_on_signal_error
-from parallelz.warning_categories import CorrectnessWarning, PerformanceWarning
+from parallelz.warning_categories import (
+    CorrectnessWarning,
+    ParallelzWarning,
+    PerformanceWarning,
+)
 
 __tracebackhide__ = is_parallelz_error
 
@@ -80,7 +83,7 @@ class CachedItems:
         self._observer: Observer | None = None
         self._misses: dict[int, _Miss] = {}  # by the number of the item
         self._outdated: tuple[int, str] | None = None  # the first item that runs again, and why
-        self._warnings: deque[Warning] = deque()
+        self._warnings: deque[ParallelzWarning] = deque()
         self._topics: set[str] = set()  # of the warnings so far
         self._lazy_found_count = self._lazy_count = 0
         self._has_said_why = False
@@ -301,7 +304,7 @@ class CachedItems:
     def _not_kept(self, cause: object) -> None:
         self._warn("not kept", PerformanceWarning(not_kept_text(self._name, cause)))
 
-    def _warn(self, topic: str, warning: Warning) -> None:
+    def _warn(self, topic: str, warning: ParallelzWarning) -> None:
         with self._lock:
             if topic not in self._topics:
                 self._topics.add(topic)

@@ -55,7 +55,7 @@ class UserCode:
 
     def add(self, found: Fingerprint) -> None:
         own = [each for each in found.functions if is_own(each.__globals__.get("__name__"))]
-        self.modules.update(filter(is_own, found.modules))
+        self.modules.update(each for each in found.modules if is_own(each))
         self.modules.update(each.__globals__["__name__"] for each in own)
         codes = [code for each in own for code in _with_inner(each.__code__)]
         words = found.words.union(*map(vars, found.functions))
