@@ -70,7 +70,7 @@ def run_once(service: Service, model: str, questions: Sequence[str], cache: str)
         )
     except urllib.error.HTTPError as error:
         print(f"The run has ended with {error}")
-        return len(parallelz.finished_results())
+        return len(error.results)
     common.check("the answers", answers == [f"{model}: {each.upper()}" for each in questions])
     return len(answers)
 
