@@ -81,7 +81,8 @@ class EngineVariables:
             is_needed = variable not in rebuilt or (
                 variable in setter.chosen and setter.name != tasks.functions[0].__name__
             )
-            if is_needed and name in tasks.by_word and self._lost.pop(variable, None):
+            if is_needed and name in tasks.by_word:
+                self._lost.pop(variable, None)
                 self._latest.pop(variable, None)
                 yield (
                     f"after your reload of {cause}, the engines import {module} again, and lose"
