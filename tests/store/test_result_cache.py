@@ -100,6 +100,16 @@ def test_a_key_keeps_all_its_records(cache):
     assert (shelf.find_all([KEYS[0], b"?" * 16]), len(shelf)) == ([RESULTS[::-1], []], 4)
 
 
+def test_a_common_record_is_written_once_and_again_after_clearing(cache):
+    common = (b"c" * 16, (b"states", ()))
+    shelf = cache.shelf("f", DIGEST)
+    for _ in range(2):
+        for number in range(3):
+            shelf.add([(number.to_bytes(16), (b"result", ()))], "f", {}, [common])
+        assert in_another_program(shelf).find_all([common[0]]) == [[common[1]]]
+        cache.clear()
+
+
 def test_a_program_without_a_limit_keeps_the_one_that_was_chosen(cache, tmp_path, monkeypatch):
     monkeypatch.setattr("parallelz.store.result_cache.BYTES_MAX", 1000)
     for name in "abc":

@@ -31,7 +31,7 @@ import secrets
 import shutil
 import threading
 import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from io import BufferedReader
 from pathlib import Path
 from typing import NamedTuple
@@ -295,6 +295,7 @@ class Shelf:
         self._large: list[Location] = []
         self._read_bytes: dict[str, int] = {}  # by the name of the file
         self._own_file: Path | None = None
+        self._common_keys: set[bytes] = set()  # in that file
 
     def __len__(self) -> int:
         return self._count
@@ -394,12 +395,17 @@ class Shelf:
     # -- writing ---------------------------------------------------------------------------
 
     def add(
-        self, results: Iterable[tuple[bytes, Stored]], name: str, parts: Mapping[str, bytes]
+        self,
+        results: Iterable[tuple[bytes, Stored]],
+        name: str,
+        parts: Mapping[str, bytes],
+        common: Collection[tuple[bytes, Stored]] = (),
     ) -> None:
         """Store results, which are given as pairs of key and pickled value.
 
         `name` is that of the function, and `parts` has the digests of what it depends on, by
-        label. Both are written only once, to describe the folder.
+        label. Both are written only once, to describe the folder. `common` has records to
+        which many results refer. Each is written only once to a file.
 
         Raises
         ------
@@ -408,11 +414,15 @@ class Shelf:
         """
         pieces = [piece for key, stored in results for piece in pieces_of(key, *stored)]
         with self._lock:
+            if self._own_file is None or not self._own_file.exists():
+                self._own_file, self._common_keys = None, set()
+            for key, stored in common:
+                if key not in self._common_keys:
+                    pieces[:0] = pieces_of(key, *stored)
             self._make_room(sum(map(len, pieces)))
             # A failure may leave half a record, so the next call then starts another file.
             path, self._own_file = self._own_file, None
-            if path is None or not path.exists():
-                path = self._begin(name, parts)
+            path = path or self._begin(name, parts)
             # Closing makes NFS send the data, and report a full disk.
             with (
                 removed_if_empty(path),
@@ -420,6 +430,7 @@ class Shelf:
             ):
                 file.writelines(pieces)
             self._own_file = path
+            self._common_keys.update(key for key, _ in common)
 
     def _begin(self, name: str, parts: Mapping[str, bytes]) -> Path:
         """Create this function's folder if necessary; return the path for a new log file."""

@@ -22,7 +22,8 @@ class KeyTable:
         Earlier numbers of that key are kept. Without `number`, the table serves as a set.
         """
         bucket = self._buckets[hash(key) & _BUCKET_MASK]
-        is_new = bucket.find(key) < 0 or not self.find(key)
+        at = bucket.find(key)  # `find` is slow for a key with thousands of numbers
+        is_new = at < 0 or (at % _ROW_BYTES != 0 and not self.find(key))
         bucket += key + number.to_bytes(8)
         return is_new
 

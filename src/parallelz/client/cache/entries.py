@@ -282,6 +282,7 @@ class Entries:
         programs = ProgramFolders(self.shelf, here)
         records: list[tuple[bytes, Stored]] = []
         shared: dict[frozenset[Use], bytes] = {}
+        common: list[tuple[bytes, Stored]] = []
         for key, context, stamps, given, stored in results:
             if given is None and not (stamps or self.stamps):
                 records.append((key, stored))
@@ -318,7 +319,7 @@ class Entries:
                         is_remote=here.is_remote,
                     )
                     if self.shelf.find([shared[dropped]]) == [None]:
-                        records.append((shared[dropped], (data, ())))
+                        common.append((shared[dropped], (data, ())))
             except CannotCache as error:
                 self._warn(str(error))
                 continue
@@ -326,7 +327,7 @@ class Entries:
             records += [(auxiliary_key(key, notes), stored), (key, (notes, ()))]
         records += programs.marks.items()
         if records:
-            self.shelf.add(records, self._name, self._keys.parts)
+            self.shelf.add(records, self._name, self._keys.parts, common)
 
     @functools.cached_property
     def _paths(self) -> set[str]:
