@@ -73,6 +73,13 @@ cached(trial, [set("ab")], seed=1)
     assert said.count("comes from an external program") == said.count("uses a set") == 1
 
 
+def test_a_whole_hit_submits_no_job(run, tmp_path, monkeypatch):
+    for name in ("HOME", "PATH"):  # so no `sbatch` is found
+        monkeypatch.setenv(name, str(tmp_path))
+    script = 'cached(abs, [-1])\nprint(cached(abs, [-1], cluster_options={"engines": "slurm"}))'
+    assert run(script)[0] == ["[1]"]
+
+
 def test_a_whole_hit_refuses_bad_options(run):
     script = """
 cached(abs, [1])
