@@ -141,16 +141,18 @@ def test_lines_stay_whole_if_both_the_loop_and_its_tasks_write_them(tmp_path):
     [
         ([(0.6, 0.01, 0.7)] * 5, True),
         ([(0.6, 0.9, 0.7)] * 9, False),
+        ([(5.0, 2.0, 5.0)] * 9, False),
         ([(0.6, 0.01, 9.0)] * 9, False),
         ([(600.0, 0.01, 600.0)], False),
     ],
-    ids=["short tasks", "real work", "slow input or loop", "waiting for workers"],
+    ids=["short tasks", "real work", "busy host", "slow input or loop", "waiting for workers"],
 )
 def test_chunks_are_suggested_only_if_they_will_pay(samples, is_told):
     told = []
     short_tasks = slow_maps.ShortLazyTasks(lambda: told.append(True))
     for waited_s, work_s, total_s in samples:
         short_tasks._began_s = time.monotonic() - total_s
+        short_tasks._cpu_s = time.process_time() - 0.2
         short_tasks.add(slow_maps.SAMPLE_COUNT, waited_s, work_s)
     assert bool(told) == is_told
 

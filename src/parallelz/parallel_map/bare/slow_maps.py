@@ -94,7 +94,7 @@ class ShortLazyTasks:
 
     def __init__(self, tell: Callable[[], object]) -> None:
         self._tell = tell
-        self._count, self._lost_s = 0, 0.0
+        self._count, self._lost_s, self._cpu_s = 0, 0.0, time.process_time()
         self._began_s, self._waited_s, self._work_s = time.monotonic(), 0.0, 0.0
 
     def add(self, count: int, waited_s: float, work_s: float) -> None:
@@ -104,8 +104,12 @@ class ShortLazyTasks:
         self._work_s += work_s
         if self._count < SAMPLE_COUNT:
             return
-        now_s = time.monotonic()
-        if self._waited_s > max(self._work_s, WAITING_SHARE_MIN * (now_s - self._began_s)):
+        now_s, cpu_s = time.monotonic(), time.process_time()
+        # On a busy computer, any map waits. The cluster's own work is about twice ours.
+        handling_s = min(self._waited_s, 2 * (cpu_s - self._cpu_s))
+        is_waiting = self._waited_s > WAITING_SHARE_MIN * (now_s - self._began_s)
+        self._cpu_s = cpu_s
+        if is_waiting and handling_s > self._work_s:
             self._lost_s += min(self._waited_s, SAMPLE_S)
             if self._lost_s > SLOW_S:
                 self._tell()
