@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import (
     Callable,
     Coroutine,
@@ -27,6 +28,9 @@ from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import MapCall, Options, RareOptions
 from parallelz.parallel_map.map_errors import prepare_display
+from parallelz.serialize.lazy_input.passive import are_in_memory
+from parallelz.system.output.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 if TYPE_CHECKING:
     from parallelz.client.cache.calls import CacheChoice
@@ -151,6 +155,9 @@ def imap(
     with the last result. If you keep the iterator in a variable and may stop early, use it in a
     ``with`` block, or call its ``close()``.
 
+    Your loop may append to a list that is the input, as a crawler does, and gets those results,
+    too.
+
     Tasks see the global variables of `f` as they are at this call, even if your loop changes
     them later. They see each item as it is when `imap` reads it. Workers that are forks hold
     the files and pipes that were open at this call. If you need to close one of those before
@@ -215,17 +222,48 @@ def imap(
 
 
 def _start(call: MapCall, *, is_ordered: bool) -> Generator[Any, None, None]:
-    lengths = [length for length in map(length_of, call.sequences) if length is not None]
-    count = min(lengths, default=None)
+    count = _count_of(call)
     if count == 0:
         if call.strict:
             next(zip(*call.sequences, strict=True), None)  # raises if an iterator has items
         return (each for each in range(0))
+    results = _run(Destination(call, count), is_ordered=is_ordered)
+    next(results)  # which starts the map, but waits for no result
+    return results
+
+
+def _count_of(call: MapCall) -> int | None:
+    return min((k for k in map(length_of, call.sequences) if k is not None), default=None)
+
+
+def _run(destination: Destination, *, is_ordered: bool) -> Generator[Any, None, None]:
+    """Start a lazy map and yield None; then yield its results.
+
+    The workers end before the loop gets the last result of a list. If the loop then appends to
+    that list, as a crawler does to ``[root]``, new workers continue the map.
+    """
+    call, count = destination.call, destination.count
     if call.has_threads:
         from parallelz.parallel_map.threads.run import run_lazily
     else:
         from parallelz.parallel_map.cluster.lazy_run import run_lazily
 
-    results = run_lazily(Destination(call, count), is_ordered=is_ordered)
-    next(results)  # which starts the map, but waits for no result
-    return results
+    has_ended_first = yield from run_lazily(destination, is_ordered=is_ordered)
+    if not (has_ended_first and (_count_of(call) or 0) > count):
+        return
+    if not are_in_memory(k for k in call.sequences if type(k) is not itertools.repeat):
+        warn_user(
+            "the input of this imap has grown after its last result, and the new items have"
+            " not run. Pass iter(items)",
+            CorrectnessWarning,
+        )
+        return
+    rest = [*map(iter, call.sequences)]
+    for each in rest:
+        if type(each) is not itertools.repeat:
+            next(itertools.islice(each, count, count), None)
+    # `strict` would hide the lists behind other iterators.
+    destination = Destination(call._replace(sequences=rest, strict=False), None)
+    results = run_lazily(destination, is_ordered=is_ordered, first_item=count)
+    next(results)
+    yield from results

@@ -36,6 +36,7 @@ from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.passing import passed
 from parallelz.client.maps.seeds import Streams
+from parallelz.client.maps.spare_items import is_quick_to_read
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
@@ -49,7 +50,7 @@ from parallelz.serialize.fingerprints.calls import (
     Context,
 )
 from parallelz.serialize.functions.definitions import observed
-from parallelz.serialize.lazy_input.passive import are_in_memory, are_passive
+from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import BOUND, Call
 from parallelz.serialize.references import Reference
@@ -93,6 +94,7 @@ class CachedCalls:
         self._fixed: Fixed | None = None
         self._ahead: Lookup | None = view._lookup
         self._mode: MapMode = view._mode
+        self._first_item: int = view._first_item
         self._of_map = self._of_single_call()
         self._sequences: Sequence[Any] = ()  # of a map whose items stay as they are
         self._sent: Sequence[Any] = ()  # what is submitted instead of them
@@ -235,17 +237,26 @@ class CachedCalls:
         if self._mode.copies is False:
             self._take_sequences(sequences)
         self._fix()
-        may_edit_files = not are_passive(sequences)
 
         def submit(call: Call) -> Submission:
-            self._lookup.look_again(at_folders=may_edit_files)
+            self._lookup.look_again()
             return self._place(call)[0]
 
-        ledger, streams = self._connection.ledger, self._streams
-        columns = map(itertools.chain, sequences)  # values, for the keys
+        # The keys need values, so `chain` hides the results of other maps.
+        columns = [k if is_quick_to_read(k) else itertools.chain(k) for k in sequences]
+        feed = Feed(
+            self._connection.ledger,
+            submit,
+            columns,
+            1,
+            self._streams,
+            return_exceptions=return_exceptions,
+            may_grow=self._mode.copies is not None and not self._sent,
+            first_item=self._first_item,
+        )
         return LazyMapIterator(
             self._connection,
-            Feed(ledger, submit, columns, 1, streams, return_exceptions=return_exceptions),
+            feed,
             limit,
             ordered=ordered,
             at_result=self._keeper.store_now,

@@ -113,7 +113,6 @@ class Entries:
 
     def stamp_again(self) -> None:
         """Take `stamps` anew. Call this only before any task has run."""
-        self.look_again()
         stamps = self.stamps_of([self._keys.context])[0]
         self.look_again()
         if stamps != self.stamps:
@@ -160,6 +159,8 @@ class Entries:
         """
         here = self.look()
         named = [*self.named_in([*contexts], here)]
+        if any(role == TREE for uses in named for role, _ in uses):
+            self.look_again()
         here.prefetch(("stamp", use) for uses in named for use in uses)
         return [{use: here.stamp(use) for use in uses} for uses in named]
 

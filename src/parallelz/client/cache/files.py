@@ -102,8 +102,8 @@ class Files:
             self._known[question] = self._answer([question])[0]
         return self._known[question]
 
-    def _ask_on(self, method: str, use: Use, *args: object) -> Any:  # noqa: ANN401
-        question = (method, use, *args)
+    def _ask_on(self, method: str, use: Use) -> Any:  # noqa: ANN401
+        question = (method, use)
         if use[0] != TREE or question in self._known:
             return self.ask(*question)
         return self.of_folders.get(
@@ -142,7 +142,7 @@ class Files:
         """Return whether a task's input, such as a file, still has a state recorded earlier."""
         if use[0] == CODE:
             return state == self.state(use)
-        return bool(self._ask_on("has", use, state))
+        return bool(self.ask("has", use, state))  # a hit must not rest on a recent answer
 
     def exists(self, name: str) -> bool:
         return bool(self.ask("exists", name))

@@ -175,12 +175,10 @@ class Lookup:
         for keys in (self.keys, *(each for each, _ in self._earlier)):
             keys.read_once(values)
 
-    def look_again(self, *, at_folders: bool) -> None:
-        """Forget the arrays and files of earlier calls; with `at_folders`, also folders."""
-        for keys, entries in [(self.keys, self.entries), *self._earlier]:
+    def look_again(self) -> None:
+        """Forget the arrays and files of earlier calls."""
+        for keys in (self.keys, *(each for each, _ in self._earlier)):
             keys.look_again()
-            if at_folders:
-                entries.look_again()
         if self.former is not None:
             self.former.keys.look_again()
 

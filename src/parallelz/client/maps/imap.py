@@ -30,7 +30,7 @@ from parallelz.client.maps.partition import (
     numbering_items,
 )
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
+from parallelz.client.maps.spare_items import growing_in, is_quick_to_read, spare_count
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, notes_on
 from parallelz.client.results.held import (
@@ -147,6 +147,10 @@ class Feed:
         What the tasks call, for `watching_variables`. None: the caller has applied that.
     may_group
         Whether several tasks may be read and submitted together.
+    may_grow
+        Whether items count that are appended to a list meanwhile; see `is_dry`.
+    first_item
+        The number of the first item, if the map continues another.
     """
 
     def __init__(
@@ -161,6 +165,8 @@ class Feed:
         kind: int = PLAIN,
         return_exceptions: bool = False,
         may_group: bool = False,
+        may_grow: bool = False,
+        first_item: int = 0,
     ) -> None:
         self.return_exceptions = return_exceptions
         self.may_group = may_group
@@ -168,7 +174,7 @@ class Feed:
         self._submit = submit
         self._streams = streams
         self._kind = kind
-        indices = () if streams is None else [streams.indices]
+        indices = () if streams is None else [streams.indices[first_item:]]
         self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
         if function is not None:
             sequences = [watching_variables(k, function) for k in sequences]
@@ -177,9 +183,17 @@ class Feed:
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         # A single item is pickled before the next one is read.
         divide = _chunks_of if size == 1 or are_passive(columns) else _chunks_as_read
-        self._chunks = divide(zip(*columns, *indices, strict=False), size)
+        rows = zip(*columns, *indices, strict=False)
+        self._lists = growing_in(rows) if may_grow else []
+        self._divide = lambda count: divide(islice(rows, count), size)
+        self._chunks = iter(()) if self._lists else divide(rows, size)
+        self._chunks_end = first_item  # where `_chunks` ends, if it reads `_lists`
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
-        self.item_count = 0
+        self.item_count = first_item
+
+    def is_dry(self) -> bool:
+        """Return whether a list has no further item now. Reading on would end it for good."""
+        return not (self._alone or all(map(operator.length_hint, self._lists)))
 
     def submit_next(self, count: int) -> Group | Failed | None:
         """Read more of a lazy map's input, and submit it as up to `count` tasks.
@@ -189,6 +203,9 @@ class Feed:
         when one cannot be pickled, return `Failed` with the error and their numbers; the next
         call goes on after them.
         """
+        if self._lists and self.item_count == self._chunks_end:
+            at_hand = max(min(map(operator.length_hint, self._lists)), 1)
+            self._chunks, self._chunks_end = self._divide(at_hand), self.item_count + at_hand
         if self._alone:
             chunks = [self._alone.popleft()]
         elif not (chunks := [*islice(self._chunks, count if self.may_group else 1)]):
@@ -454,7 +471,8 @@ class LazyMapIterator(ResultIterator):
         step = step if self._may_group else 1
         while self._feed is not None and len(self._pending) + step <= limit:
             count = min(step, self._spare_count(self._feed.item_count)) if step > 1 else 1
-            if count < 1 and len(self._pending) >= self._limit(1):
+            is_far = count < 1 and len(self._pending) >= self._limit(1)
+            if is_far or (self._pending and self._feed.is_dry()):
                 return  # the loop may yet add items, so look for the end as late as possible
             self._read(self._feed, max(count, 1))
             if limit < math.inf and self._has_next():

@@ -18,6 +18,7 @@ from parallelz.serialize.lazy_input.passive import are_in_memory, is_passive
 from parallelz.system.files.lines_ahead import count_lines_ahead
 
 _FILES = (io.TextIOWrapper, io.BufferedReader)
+_LIST_ITERATOR = type(iter([0]))
 _NEVER_FED = (
     itertools.count,
     itertools.repeat,
@@ -43,6 +44,16 @@ def is_quick_to_read(source: Any) -> bool:  # noqa: ANN401 - any iterable
         return all(map(is_quick_to_read, parts))
     is_built_in = type(source).__module__ in ("builtins", "itertools") and is_passive(source)
     return is_built_in or type(source) in _FILES or are_in_memory([source])
+
+
+def growing_in(source: Any) -> list[Iterator[object]]:  # noqa: ANN401 - any iterator
+    """Return the iterators of lists behind an iterator, to which the loop may yet append.
+
+    Such an iterator finds new items only if it was never asked beyond its last one.
+    """
+    if type(source) is _LIST_ITERATOR:
+        return [source]
+    return [each for part in _parts_of(source) for each in growing_in(part)]
 
 
 def _left_in(source: Any, read_count: int) -> int:  # noqa: ANN401 - any iterable

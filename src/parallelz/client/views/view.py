@@ -154,6 +154,7 @@ class View(ABC):
     _streams: Streams | None = None
     _cache: Cache | None = None
     _lookup: Lookup | None = None  # begun for its only map, before the engines started
+    _first_item = 0  # the number with which its only `imap` continues another
     _pool_steps: Initializers | None = None
     _mode = DEFAULT_MODE  # of its maps
     _history_start = 0  # how many tasks the program has removed from `history`
@@ -1112,6 +1113,8 @@ class View(ABC):
             kind=kind,
             return_exceptions=return_exceptions,
             may_group=self.balanced and chunksize is None and are_in_memory(sequences),
+            may_grow=view._mode.copies is not None,
+            first_item=view._first_item,
         )
         return LazyMapIterator(self._connection, feed, limit, ordered=ordered)
 

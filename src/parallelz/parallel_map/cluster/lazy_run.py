@@ -33,13 +33,19 @@ from parallelz.warning_categories import CorrectnessWarning
 __tracebackhide__ = is_parallelz_error
 
 
-def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, None, None]:
-    """Start a lazy map and yield None; then yield its results."""
+def run_lazily(
+    destination: Destination, *, is_ordered: bool, first_item: int = 0
+) -> Generator[Any, None, bool]:
+    """Start a lazy map and yield None; then yield its results.
+
+    Return whether it has ended before the loop got the result of the last known item.
+    """
     call, count = destination.call, destination.known_count
     last: list[object] = []  # `zip` never asks further, so the workers end before it comes
     choice = ClusterChoice(destination)
     with choice.workers() as workers, ExitStack() as shown:
         workers.check(call.f, call.sequences)
+        workers.view._first_item = first_item
         results = workers.view.imap(
             call.f,
             *call.sequences,
@@ -82,7 +88,7 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
             if (
                 not call.copy
                 and are_in_memory(call.sequences)
-                and known_count(call.sequences) != count
+                and known_count(call.sequences) != number
             ):
                 warn_user(
                     "the input of this imap has changed its length, but with copy=False, the"
@@ -91,7 +97,9 @@ def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, 
                 )
             if not has_values:
                 check_results(call.f, [])
+    is_whole = known_count(call.sequences) in (0, count)  # otherwise it has warned
     yield from last
+    return bool(last) and is_whole
 
 
 def _batches(
@@ -133,7 +141,7 @@ def _hand_over(batch: list[object], workers: Workers) -> Iterator[object]:
     for text in files.warnings() if files else ():
         warn_user(text, CorrectnessWarning)
     # A full buffer may end within a line, and the line of a task must not land there.
-    shared = files if files and any(files._order._writers) else None
+    shared = files if files and files.are_written_by_tasks else None
     batch.reverse()
     try:
         while batch:

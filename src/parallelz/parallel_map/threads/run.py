@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import threading
 import time
 from collections import deque
@@ -10,6 +11,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Self
 
 from parallelz.client.maps.seeds import streams_of
+from parallelz.client.maps.spare_items import growing_in
 from parallelz.client.results.failure_table import RETURN_EXCEPTIONS_NOTE
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
@@ -64,26 +66,35 @@ def run(destination: Destination, results: MapResults) -> None:
     results.values = [items.values[number] for number in range(len(items.values))]
 
 
-def run_lazily(destination: Destination, *, is_ordered: bool) -> Generator[Any, None, None]:
-    """Start a lazy map and yield None; then yield its results."""
+def run_lazily(
+    destination: Destination, *, is_ordered: bool, first_item: int = 0
+) -> Generator[Any, None, bool]:
+    """Start a lazy map and yield None; then yield its results.
+
+    Return whether it has ended before the loop got the result of the last known item.
+    """
     sequences = destination.call.sequences
     inputs = sequences if destination.n == 1 else map(watched, sequences)
-    running = _Run(destination, inputs, is_lazy=True)
-    items, last = running.items, []
+    running = _Run(destination, inputs, is_lazy=True, first_item=first_item)
+    items, last, is_at_known_end = running.items, [], False
     with running:
         running.feed()
         running.display.hide()
         yield None
-        for number in running.in_order() if is_ordered else running.as_they_end():
+        numbers = running.in_order(first_item) if is_ordered else running.as_they_end()
+        for count, number in enumerate(numbers, 1):
             if number in items.errors:
                 raise items.errors[number]
-            if running.is_exhausted():  # `zip` never asks further, so the threads end first
+            is_at_known_end = count == destination.known_count
+            # `zip` never asks further, so the threads end first.
+            if running.is_exhausted(may_end_lists=is_at_known_end):
                 last.append(items.values.pop(number))
                 break
             running.display.hide()
             yield items.values.pop(number)
         running.raise_input_error()
     yield from last
+    return bool(last) and is_at_known_end
 
 
 class _Run:
@@ -95,7 +106,12 @@ class _Run:
     display: Display
 
     def __init__(
-        self, destination: Destination, sequences: Iterable[Iterable[object]], *, is_lazy: bool
+        self,
+        destination: Destination,
+        sequences: Iterable[Iterable[object]],
+        *,
+        is_lazy: bool,
+        first_item: int = 0,
     ) -> None:
         self._destination, call, size = destination, destination.call, destination.n
         is_main = threading.current_thread() is threading.main_thread()
@@ -122,7 +138,8 @@ class _Run:
         self._crew = Crew(self.items, size)
         self._is_lazy = is_lazy
         self._rows: Iterator[tuple[int, Row]]
-        self._rows = enumerate(zip(*sequences, strict=bool(call.strict)))
+        self._rows = enumerate(zip(*sequences, strict=bool(call.strict)), first_item)
+        self._lists = growing_in(self._rows) if is_lazy else []
         self._hits: deque[int] = deque()  # of a lazy map, which `take` has yet to report
         self.found: set[int] = set()
         if self._cached is not None and not is_lazy:
@@ -191,6 +208,8 @@ class _Run:
         while self._open_count < open_max and not (self._is_read or self.items.errors):
             if self._is_input_slow and (self._hits or self._crew.has_ended_item()):
                 break
+            if (self._open_count or self._waiting) and self._is_dry():
+                break  # the loop may yet append to the list
             began_s = time.monotonic()
             try:
                 number, row = next(self._rows)
@@ -202,6 +221,9 @@ class _Run:
                 self._is_input_slow = time.monotonic() - began_s > SLOW_INPUT_S
                 self._add(number, row)
         return self._open_count > 0
+
+    def _is_dry(self) -> bool:
+        return not all(map(operator.length_hint, self._lists))
 
     def _add(self, number: int, row: Row) -> None:
         cached = self._cached
@@ -235,11 +257,10 @@ class _Run:
         while self.feed():
             yield self.take()
 
-    def in_order(self) -> Iterator[int]:
+    def in_order(self, turn: int) -> Iterator[int]:
         # An input of unknown length is not read early, because the loop may be feeding it.
         is_known = self._destination.known_count is not None
         waiting_max = WAITING_PER_THREAD_MAX * self._destination.n if is_known else 0
-        turn = 0
         while self.feed() or self._waiting:
             while turn not in self._waiting:
                 self.feed(waiting_max)
@@ -248,8 +269,13 @@ class _Run:
             yield turn
             turn += 1
 
-    def is_exhausted(self) -> bool:
-        """Return whether nothing follows the item that was taken last, not even an error."""
+    def is_exhausted(self, *, may_end_lists: bool) -> bool:
+        """Return whether nothing follows the item that was taken last, not even an error.
+
+        The loop has yet to get that item, so a list counts as open unless `may_end_lists`.
+        """
+        if may_end_lists and self._is_dry():
+            self.feed()
         return self._is_read and not (self._open_count or self._waiting or self._input_error)
 
     def raise_input_error(self) -> None:

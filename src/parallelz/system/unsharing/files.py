@@ -148,6 +148,11 @@ class OpenFiles:
         for path in native_outputs.with_unsaved_data(self.native_outputs, self._objects):
             warn(damage_text(path))
 
+    @property
+    def are_written_by_tasks(self) -> bool:
+        """Whether a task has written text to one of these files."""
+        return self._order.has_writers
+
     def resume(self) -> None:
         """Flush the program's files again, after the program has run while its workers exist.
 

@@ -37,6 +37,11 @@ class LineOrder:
         if self._writers[fd] != pid:
             self._writers[fd] = _SEVERAL if self._writers[fd] else pid
 
+    @property
+    def has_writers(self) -> bool:
+        """Whether any worker has written text to a file of the program."""
+        return any(self._writers)
+
     def warnings(self) -> Iterator[str]:
         """In the program, yield one warning if several workers have written to a text file.
 

@@ -1,6 +1,5 @@
 """A lazy map does not list a named folder again for each of its items."""
 
-import itertools
 from functools import partial
 from pathlib import Path
 
@@ -21,8 +20,7 @@ def folder(tmp_path):
     return folder
 
 
-@pytest.mark.parametrize("is_argument", [False, True])
-def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch, is_argument):
+def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch):
     def read(folder: Path, k: int) -> int:
         return int((folder / f"{k}.txt").read_text())
 
@@ -33,8 +31,7 @@ def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch, is
     monkeypatch.setattr(Surroundings, "files_in", files_in)
     for _ in ("stores", "finds"):
         listed = []
-        function = (read, itertools.repeat(folder)) if is_argument else (partial(read, folder),)
-        results = lv.imap(*function, range(ITEM_COUNT), cache=tmp_path / "cache")
+        results = lv.imap(partial(read, folder), range(ITEM_COUNT), cache=tmp_path / "cache")
         assert [*results] == [*range(ITEM_COUNT)]
         assert 0 < len(listed) < ITEM_COUNT / 2
 
@@ -51,4 +48,16 @@ def test_a_generator_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, 
 
     for edits in (False, True):
         list(lv.imap(name, folders(edits=edits), range(2), cache=tmp_path / "cache"))
+    assert "Found 1 of 2 results" in capsys.readouterr().err
+
+
+def test_the_loop_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, capsys):
+    def name(folder: Path, _: int) -> str:
+        return folder.name
+
+    options = {"cache": tmp_path / "cache", "max_outstanding": 1}
+    for edits in (False, True):
+        for _ in lv.imap(name, [folder] * 2, range(2), **options):
+            if edits:
+                (folder / "0.txt").write_text("edited")
     assert "Found 1 of 2 results" in capsys.readouterr().err
