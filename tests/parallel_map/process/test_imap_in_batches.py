@@ -106,6 +106,18 @@ def test_an_error_comes_at_its_item(chunksize, bad, error):
 
 
 @pytest.mark.usefixtures("quick_tasks")
+def test_an_error_of_the_input_follows_all_earlier_results(tmp_path):
+    (path := tmp_path / "damaged.txt").write_bytes(b"12345678\n" * 3000 + b"\xff\n" * 9999)
+    counts = []
+    for mapper in (map, quiet_imap):
+        found = []
+        with path.open(encoding="utf-8") as file, pytest.raises(UnicodeDecodeError):
+            found += mapper(len, file)
+        counts.append(len(found))
+    assert counts[0] == counts[1] > 0
+
+
+@pytest.mark.usefixtures("quick_tasks")
 def test_a_loop_may_leave_in_the_last_chunk():
     with quiet_imap(abs, range(9), chunksize=9) as results:
         assert next(results) == 0

@@ -189,6 +189,7 @@ class Feed:
         self._chunks = iter(()) if self._lists else divide(rows, size)
         self._chunks_end = first_item  # where `_chunks` ends, if it reads `_lists`
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
+        self._error: Exception | None = None  # of the input, after the chunks that were read
         self.item_count = first_item
 
     def is_dry(self) -> bool:
@@ -208,7 +209,7 @@ class Feed:
             self._chunks, self._chunks_end = self._divide(at_hand), self.item_count + at_hand
         if self._alone:
             chunks = [self._alone.popleft()]
-        elif not (chunks := [*islice(self._chunks, count if self.may_group else 1)]):
+        elif not (chunks := self._read(count if self.may_group else 1)):
             return None
         first, lengths = self.item_count, [*map(len, chunks)]
         try:
@@ -222,6 +223,21 @@ class Feed:
             return self.submit_next(1)
         self.item_count += sum(lengths)
         return Group(self._ledger, submission, lengths, first)
+
+    def _read(self, count: int) -> list[Chunk]:
+        """Read up to `count` chunks. If the input fails after some, the next call raises."""
+        chunks: list[Chunk] = []
+        if self._error is None:
+            try:
+                chunks += islice(self._chunks, count)
+            except Exception as error:  # noqa: BLE001 - the user's input may raise anything
+                self._error = error
+        if self._error is not None and not chunks:
+            try:
+                raise self._error
+            finally:
+                self._error = None
+        return chunks
 
     def _call_for(self, chunk: Chunk) -> Call:
         call: Call = (self._kind, chunk[0], {})
