@@ -456,7 +456,7 @@ class Controller:
         reason = f"the controller has ended: {self._stop_reason}"
         for session in list(self._sessions.by_id.values()):
             if session.role in ("engine", "supervisor", "depot"):
-                session.control.put(StopEngine(reason))
+                session.control.put(StopEngine(reason, is_for_all=True))
             elif session.role == "client":
                 for link in session.links:  # on both links, after everything sent earlier
                     link.put(Goodbye(self._stop_reason))

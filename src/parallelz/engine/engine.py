@@ -149,9 +149,7 @@ class Engine:
         started.enter(Phase.WORKING)
         self._bulk = self._link("bulk")
         self._bulk.open_values = None if files is None else files.open_values
-        self._io = IoThread(
-            shared, self._link("control"), self._leftovers, options.engine_grace_s
-        )
+        self._io = IoThread(shared, self._link("control"), self._leftovers, options)
         self._batch_runner = BatchRunner(
             self._runner, started, self._results, self._sharing.room_for, self._kept
         )

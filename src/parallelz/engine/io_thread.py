@@ -21,6 +21,7 @@ from functools import partial
 
 from parallelz.engine.crash_log.log import Phase
 from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.output import output
 from parallelz.engine.shared_state import EXIT_BROKEN, EXIT_REFUSED, TERMINATED, SharedState
 from parallelz.engine.stacks import take_stacks
@@ -78,8 +79,8 @@ class IoThread:
 
     Parameters
     ----------
-    grace_s
-        How long a task may go on after SIGTERM, if no supervisor decides that.
+    options
+        They say how long a task may go on after SIGTERM, if no supervisor decides that.
     """
 
     def __init__(
@@ -87,7 +88,7 @@ class IoThread:
         shared: SharedState,
         control: PeerLink[ToEngine],
         leftovers: Leftovers,
-        grace_s: float,
+        options: EngineOptions,
     ) -> None:
         self._shared = shared
         self._runner, self._results, self._parent = (
@@ -98,7 +99,8 @@ class IoThread:
         self._control = control
         self._control.introduction = self._introduce
         self._leftovers = leftovers
-        self._grace_s = grace_s
+        self._grace_s = options.engine_grace_s
+        self._is_programs_own = options.pauses_with_parent and self._parent is not None
         self.live = LiveSender(control, shared.io_waker)
         self.interrupts = Interrupts(shared.runner, shared.io_waker)
         self._rescue_s = math.inf  # when to look for overdue results
@@ -227,6 +229,10 @@ class IoThread:
             case TellDebugger():
                 if debugging.take(message):
                     self.interrupts.send_sigint()
+            case StopEngine(is_for_all=True) if self._is_programs_own:
+                # A map or pool stops its engines before its controller, so it has been killed.
+                # The supervisor ends this engine, and gives its task time for a checkpoint.
+                pass
             case StopEngine():
                 self._must_crash = message.restart
                 self._shared.stop(

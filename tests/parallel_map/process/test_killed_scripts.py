@@ -1,6 +1,7 @@
 """Tasks and their programs can print and save their work after the script has been killed."""
 
 import contextlib
+import os
 import signal
 import subprocess
 import sys
@@ -33,6 +34,7 @@ def save(name):
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     while not Path("script-is-dead").exists():
         time.sleep(0.02)
+    time.sleep(float(os.environ.get("SAVING_S", 0)))
     print("state " * 50_000)
     os.write(2, b"state " * 50_000)
     Path(f"saved-{name}").touch()
@@ -99,6 +101,44 @@ def test_handlers_print_much_and_save(
     (tmp_path / "script-is-dead").touch()
     wait_until(lambda: all(map(has_ended, others)))
     assert has_two("saved")
+
+
+@pytest.mark.parametrize("back_end", ["cluster"], indirect=True)
+def test_handlers_have_no_time_limit_when_a_job_ends(tmp_path, has_two, back_end):
+    command = [sys.executable, "script.py", "one", "two"]
+    in_job = {**os.environ, "SLURM_JOB_ID": "1", "SAVING_S": "3"}
+    with subprocess.Popen(command, cwd=tmp_path, env=in_job) as script:
+        try:
+            wait_until(lambda: has_two("ready"))
+            others = psutil.Process(script.pid).children(recursive=True)
+            for each in others:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    each.terminate()
+        finally:
+            script.terminate()
+    (tmp_path / "script-is-dead").touch()
+    wait_until(lambda: all(map(has_ended, others)))
+    assert has_two("saved")
+
+
+def test_a_script_can_terminate_its_children_and_wait_for_them(tmp_path):
+    script = """if True:
+        import os, signal, time, parallelz, psutil
+        program = os.getpid()
+        def stop(*_):
+            children = psutil.Process().children()
+            for each in children:
+                each.terminate()
+            os._exit(len(psutil.wait_procs(children, 60)[1]))
+        def work(_):
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            time.sleep(0.5)  # for the other children to start
+            os.kill(program, signal.SIGTERM)
+            time.sleep(120)
+        signal.signal(signal.SIGTERM, stop)
+        parallelz.map(work, [0], n=1)
+    """
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True)
 
 
 def test_a_worker_starts_no_further_item_without_its_script(tmp_path):

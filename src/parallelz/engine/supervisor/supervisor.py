@@ -72,6 +72,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToSupervisor
 from parallelz.system.backoff import Backoff
+from parallelz.system.machine.cores import job_name
 from parallelz.system.processes import descendants
 from parallelz.system.processes.descendants import ProcessTree
 from parallelz.system.processes.forks import FORKS_SAFELY
@@ -162,6 +163,7 @@ class Supervisor:
         self._alive_fd, self._kept_fd = os.pipe()
         self._fork_server = ForkServer(self._alive_fd, self._kept_fd)
         self._stop_reason = ""
+        self._is_terminated = False
         self._stopped_s = math.inf  # when it began to obey that reason
         self._ack_by_s = 0.0  # how long to wait for a controller, to report a death
         self._waker: Waker | None = None
@@ -504,7 +506,7 @@ class Supervisor:
         if self._is_in_job and self._stop_reason == "SIGTERM":
             give_up_s = math.inf  # the batch system kills the job when its own grace is over
         self._reap()
-        while self._children and time.monotonic() < give_up_s:
+        while self._children and (time.monotonic() < give_up_s or self._is_job_ending()):
             PeerPoller(waker).poll(0.1)
             waker.drain()
             self._reap()
@@ -515,6 +517,11 @@ class Supervisor:
             child.wait()
             child.close()
         self._children.clear()
+
+    def _is_job_ending(self) -> bool:
+        """Return whether a batch system has ended the program that started this supervisor."""
+        is_in_batch_job = bool(job_name(os.environ))
+        return is_in_batch_job and self._is_terminated and is_orphan(self._parent_pid)
 
     # -- starts ----------------------------------------------------------------------------
 
@@ -595,4 +602,5 @@ class Supervisor:
 
     def _on_stop(self, number: int, frame: FrameType | None) -> None:
         self._stop_reason = signal.Signals(number).name
+        self._is_terminated |= number == signal.SIGTERM
         self._wake()

@@ -13,11 +13,19 @@ from subprocess import DEVNULL, Popen
 
 from parallelz.system.processes.fork_links import PrivateFile
 
-# A batch system signals all processes of a job. Each `cat` ends with its pipe's last writer.
+# A batch system signals all processes of a job, so the drain must survive. But a program that
+# terminates its children may wait for them, so the shell exits and leaves a successor.
+# Each `cat` ends with its pipe's last writer.
 _SCRIPT = """# parallelz
-trap '' HUP INT TERM USR1 USR2 XCPU
-read order
-[ "$order" = exit ] || for fd do cat /proc/self/fd/$fd & done
+orders=$1 signals='HUP INT TERM USR1 USR2 XCPU'
+shift
+drain() {
+    read order </proc/self/fd/$orders
+    trap '' $signals
+    [ "$order" = exit ] || for fd do cat /proc/self/fd/$fd & done
+}
+trap 'trap "" $signals; drain "$@" & exit' $signals
+drain "$@"
 """
 
 
@@ -31,13 +39,14 @@ class Drain:
     def __init__(self, readers: Collection[int]) -> None:
         self._shell: Popen[bytes] | None = None
         self._its_end, self._end = map(PrivateFile, os.pipe())
+        fds = [self._its_end.fd, *readers]
         with contextlib.suppress(OSError):  # no shell, or too many processes
             self._shell = Popen(
-                ["/bin/sh", "-c", _SCRIPT, "sh", *map(str, readers)],
-                stdin=self._its_end.fd,
+                ["/bin/sh", "-c", _SCRIPT, "sh", *map(str, fds)],
+                stdin=DEVNULL,
                 stdout=DEVNULL,
                 stderr=DEVNULL,
-                pass_fds=readers,
+                pass_fds=fds,
                 cwd="/",
                 start_new_session=True,
             )
