@@ -31,6 +31,7 @@ _TAIL_BYTES = 8000
 _READ_BYTES, _TAIL_END = range(2)  # how much the parent reads or has read; has put in the tail
 _CATCH_UP_S = 1.0
 _POLL_PERIOD_S = 0.001
+_LOCK_TIMEOUT_S = 10.0  # ends a deadlock, but is seldom reached behind a slow reader
 
 
 class OutputPipe:
@@ -145,20 +146,17 @@ class PipeWriter(io.FileIO):
         return len(data)
 
 
-_writing = threading.RLock()
-"""A pipe takes only 4 KiB in one piece, so threads would mix their long lines."""
+_locks: dict[int, threading.RLock] = {}
+"""By descriptor. A pipe takes only 4 KiB in one piece, so threads would mix long lines."""
 
-
-def _renew_lock() -> None:
-    global _writing
-    _writing = threading.RLock()
-
-
-call_in_children(_renew_lock)
+call_in_children(_locks.clear)
 
 
 def _write_all(fd: int, data: bytes | memoryview) -> None:
-    with _writing:
+    lock = _locks.get(fd) or _locks.setdefault(fd, threading.RLock())
+    # The holder may be in a signal handler that logs, and so wait for this thread.
+    is_held = lock.acquire(timeout=_LOCK_TIMEOUT_S)
+    try:
         while True:
             try:
                 if (count := os.write(fd, data)) == len(data):
@@ -166,6 +164,9 @@ def _write_all(fd: int, data: bytes | memoryview) -> None:
                 data = memoryview(data)[count:]
             except BlockingIOError:
                 time.sleep(_POLL_PERIOD_S)
+    finally:
+        if is_held:
+            lock.release()
 
 
 def unbuffered(fd: int) -> io.TextIOWrapper:
