@@ -75,7 +75,10 @@ def test_one_is_enough_if_the_cluster_is_adaptive_or_unknown(
             assert len(client) == 1
 
 
-def test_an_engine_that_has_ended_is_not_awaited(start: Start, gate: Path) -> None:
+def test_an_engine_that_has_ended_is_not_awaited(
+    start: Start, gate: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(all_engines, "GRACE_S", 10 * TIMEOUT_S)
     gate.touch()
     rc = start(engine_timeout=10 * TIMEOUT_S)
     rc.wait_for_engines(timeout=TIMEOUT_S)

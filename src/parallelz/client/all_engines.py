@@ -40,7 +40,7 @@ def wait_for_all(
     """Wait like `wait_until_there`. If only some engines can come, warn and return."""
     began_s = changed_s = time.monotonic()
     outlook = Outlook(*control.engine_outlook(0.0, len(connection.ledger.engines)))
-    n, seen_count = max(outlook.running_count, 1), 0
+    n, seen_count = max(outlook.running_count, 1), len(connection.ledger.engines)
 
     def check() -> None:
         nonlocal outlook, changed_s, seen_count
@@ -52,7 +52,7 @@ def wait_for_all(
             raise ClusterError(outlook.failures)
         if outlook.is_queued or len(engines) != seen_count or not engines:
             changed_s, seen_count = now_s, len(engines)
-        elif now_s - changed_s > GRACE_S:
+        else:
             _check_hope(connection, outlook, now_s - changed_s, control.engine_timeout)
 
     try:
@@ -69,11 +69,12 @@ def wait_for_all(
 def _check_hope(
     connection: Connection, outlook: Outlook, waited_s: float, limit_s: float
 ) -> None:
-    if outlook.shortfall:
+    if outlook.shortfall and waited_s > GRACE_S:
         raise _NoMore(outlook.shortfall)
     status = connection.answer_to(lambda number: AskQueues(number, []), QueueStatus)
     if len(connection.ledger.engines) + status.ended_count >= outlook.running_count:
-        raise _NoMore(outlook.failures or "the others have ended, and nothing replaces them")
+        ended = "the others have ended, and nothing replaces them"
+        raise _NoMore(outlook.shortfall or outlook.failures or ended)
     if waited_s > limit_s:
         raise _NoMore(
             f"no other has come for {limit_s:g} seconds. To wait longer, pass their number to"
