@@ -93,6 +93,9 @@ def _hint_first(
             then(kind, error, short)
     else:
         then(kind, error, trace)
+    # A console of the module `code` shows errors itself only with the default hook.
+    if not exit_handler.has_clients and getattr(sys.excepthook, "func", None) is _hint_first:
+        sys.excepthook = cast("partial[object]", sys.excepthook).args[0]
 
 
 def _is_interrupted_wait(error: BaseException) -> bool:

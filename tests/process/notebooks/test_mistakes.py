@@ -155,6 +155,12 @@ def output_of(tmp_path: Path, code: str) -> str:
         *((k.format("fails_for_1(lambda x: x / 0)"), "ZeroDivisionError") for k in MAPS[:4]),
         ("parallelz.map(float, ['1', 'n/a'], context='threads')", "ValueError"),
         ("parallelz.map(abs, [1], n_jobs=2)", "Did you mean n?"),
+        ("parallelz.map(max, iter([1, 2]), iter([1]), strict=True)", "is shorter"),
+        ("[*parallelz.imap(max, iter([1, 2]), [1], strict=True)]", "is shorter"),
+        (
+            "[*parallelz.imap(max, [1], iter([1, 2]), strict=True, context='threads')]",
+            "is longer",
+        ),
         ("with parallelz.Cluster(n=1) as rc:\n    rc[:].map_sync(abs, [1], k=2)", "TypeError"),
     ],
 )
@@ -179,3 +185,25 @@ def test_a_fault_of_parallelz_keeps_its_frames(tmp_path: Path, code: str) -> Non
     shown = output_of(tmp_path, code)
     assert "TypeError" in shown
     assert has_our_source(shown)
+
+
+def test_a_replaced_showtraceback_is_called_as_ipython_calls_it(run: Run) -> None:
+    run("get_ipython().showtraceback = lambda running_compiled_code: print('in my way')")
+    try:
+        for cell in "{}['prise']", "parallelz.map(abs, [1], n_jobs=2)":
+            assert run(cell) == "in my way\n"
+    finally:
+        run("del get_ipython().showtraceback")
+
+
+def test_a_console_shows_later_errors_itself(tmp_path: Path) -> None:
+    code = """
+import code
+console = code.InteractiveConsole(globals())
+console.write = lambda text: None
+console.push("parallelz.map(abs, [1], n_jobs=2)")
+console.push("1 / 0")
+"""
+    shown = output_of(tmp_path, code)
+    assert "Did you mean n?" in shown
+    assert "ZeroDivisionError" not in shown

@@ -73,13 +73,14 @@ def _show(
         with shortened(error):
             shell._showtraceback(kind, error, error._render_traceback_())
     elif is_explained(error):
-        with shortened(error) as short:
-            shell.showtraceback((kind, error, short), tb_offset=tb_offset)
+        with shortened(error):
+            shell.showtraceback(running_compiled_code=True)
         return  # that has obeyed `%pdb on`
     elif isinstance(error, TimeoutError | KeyboardInterrupt) and has_our_frames(trace):
         shell._showtraceback(kind, error, rendered_traceback(error))
     else:
-        shell.showtraceback((kind, error, trace), tb_offset=tb_offset)
+        # Exactly as IPython calls it, because rich and users replace this method.
+        shell.showtraceback(running_compiled_code=True)
         return
     if shell.call_pdb:
         shell.debugger(force=True)

@@ -33,6 +33,8 @@ def is_explained(error: BaseException) -> bool:
     if not _is_ours(entries[-1]):
         return is_of_item or any(map(_is_users, runs[-1]))  # such as a generator of items
     lines = [frame.line or "" for frame in traceback.extract_tb(ours[-1][0])]
+    if type(error) is ValueError and str(error).startswith("zip() argument"):
+        return "strict=True" not in lines[-1]  # a map's `zip` is read far from where it is made
     if lines[-1].startswith("raise ") or all(map(_PASSES_ON.search, lines)):
         return is_of_item or isinstance(error, WRONG_CALLS)
     return is_of_item and len(ours) == 1  # a built-in function has no frame
