@@ -30,7 +30,7 @@ from parallelz.client.maps.partition import (
     numbering_items,
 )
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.maps.spare_items import growing_in, is_quick_to_read, spare_count
+from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, notes_on
 from parallelz.client.results.held import (
@@ -57,6 +57,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
 from parallelz.pitfalls.linter import watching_variables
+from parallelz.serialize.lazy_input.growing import growing_in, is_any_dry
 from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.lazy_input.undo_log import UndoLog
 from parallelz.serialize.payload import PLAIN, Call
@@ -185,6 +186,7 @@ class Feed:
         divide = _chunks_of if size == 1 or are_passive(columns) else _chunks_as_read
         rows = zip(*columns, *indices, strict=False)
         self._lists = growing_in(rows) if may_grow else []
+        self._divide: Callable[[int], Iterator[Chunk]]
         self._divide = lambda count: divide(islice(rows, count), size)
         self._chunks = iter(()) if self._lists else divide(rows, size)
         self._chunks_end = first_item  # where `_chunks` ends, if it reads `_lists`
@@ -194,7 +196,7 @@ class Feed:
 
     def is_dry(self) -> bool:
         """Return whether a list has no further item now. Reading on would end it for good."""
-        return not (self._alone or all(map(operator.length_hint, self._lists)))
+        return not self._alone and is_any_dry(self._lists)
 
     def submit_next(self, count: int) -> Group | Failed | None:
         """Read more of a lazy map's input, and submit it as up to `count` tasks.

@@ -14,11 +14,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from parallelz.client.maps.arguments import length_of
+from parallelz.serialize.lazy_input.growing import parts_of
 from parallelz.serialize.lazy_input.passive import are_in_memory, is_passive
 from parallelz.system.files.lines_ahead import count_lines_ahead
 
 _FILES = (io.TextIOWrapper, io.BufferedReader)
-_LIST_ITERATOR = type(iter([0]))
 _NEVER_FED = (
     itertools.count,
     itertools.repeat,
@@ -40,36 +40,19 @@ def spare_count(sequences: Sequence[Iterable[object]], read_count: int) -> int:
 
 def is_quick_to_read(source: Any) -> bool:  # noqa: ANN401 - any iterable
     """Return whether reading the spare items of an input neither waits nor changes any."""
-    if parts := _parts_of(source):
+    if parts := parts_of(source):
         return all(map(is_quick_to_read, parts))
     is_built_in = type(source).__module__ in ("builtins", "itertools") and is_passive(source)
     return is_built_in or type(source) in _FILES or are_in_memory([source])
 
 
-def growing_in(source: Any) -> list[Iterator[object]]:  # noqa: ANN401 - any iterator
-    """Return the iterators of lists behind an iterator, to which the loop may yet append.
-
-    Such an iterator finds new items only if it was never asked beyond its last one.
-    """
-    if type(source) is _LIST_ITERATOR:
-        return [source]
-    return [each for part in _parts_of(source) for each in growing_in(part)]
-
-
 def _left_in(source: Any, read_count: int) -> int:  # noqa: ANN401 - any iterable
     if (length := length_of(source)) is not None:
         return length - read_count
-    if parts := _parts_of(source):
+    if parts := parts_of(source):
         return spare_count(parts, read_count) // len(parts)  # as in ``zip(lines, lines)``
     if type(source) in _FILES:
         return count_lines_ahead(source)
     if not isinstance(source, Iterator):
         return 0
     return operator.length_hint(source, sys.maxsize if type(source) in _NEVER_FED else 0)
-
-
-def _parts_of(source: Any) -> Sequence[Iterator[object]]:  # noqa: ANN401 - any iterable
-    """Return the iterators behind a `zip` or an `enumerate`; none for any other input."""
-    if type(source) not in (zip, enumerate):
-        return ()
-    return [each for each in source.__reduce__()[1] if isinstance(each, Iterator)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 import threading
 import time
 from collections import deque
@@ -11,7 +10,6 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Self
 
 from parallelz.client.maps.seeds import streams_of
-from parallelz.client.maps.spare_items import growing_in
 from parallelz.client.results.failure_table import RETURN_EXCEPTIONS_NOTE
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
@@ -29,6 +27,7 @@ from parallelz.parallel_map.threads.libraries import (
 from parallelz.parallel_map.threads.refills import watched
 from parallelz.parallel_map.threads.streams import current_streams, restore_streams
 from parallelz.protocol.safe_strings import clip, counted
+from parallelz.serialize.lazy_input.growing import growing_in, is_any_dry
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
@@ -208,7 +207,7 @@ class _Run:
         while self._open_count < open_max and not (self._is_read or self.items.errors):
             if self._is_input_slow and (self._hits or self._crew.has_ended_item()):
                 break
-            if (self._open_count or self._waiting) and self._is_dry():
+            if (self._open_count or self._waiting) and is_any_dry(self._lists):
                 break  # the loop may yet append to the list
             began_s = time.monotonic()
             try:
@@ -221,9 +220,6 @@ class _Run:
                 self._is_input_slow = time.monotonic() - began_s > SLOW_INPUT_S
                 self._add(number, row)
         return self._open_count > 0
-
-    def _is_dry(self) -> bool:
-        return not all(map(operator.length_hint, self._lists))
 
     def _add(self, number: int, row: Row) -> None:
         cached = self._cached
@@ -274,7 +270,7 @@ class _Run:
 
         The loop has yet to get that item, so a list counts as open unless `may_end_lists`.
         """
-        if may_end_lists and self._is_dry():
+        if may_end_lists and is_any_dry(self._lists):
             self.feed()
         return self._is_read and not (self._open_count or self._waiting or self._input_error)
 

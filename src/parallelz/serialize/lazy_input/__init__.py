@@ -5,4 +5,5 @@ reuse one object for all items. Our maps read many items before they pickle them
 
 `passive` knows the inputs that cannot change anything. For all others, `undo_log` undoes the
 changes, with the shallow copies of `states`.
+`growing` finds the lists to which the loop over a lazy map may append.
 """
