@@ -20,8 +20,7 @@ from parallelz.system.imports.snapshots import Change, Gone
 _KEY = r"\[(?:[^\[\]]|\[[^\]]*\])*\]"
 _COUNTING = rf"{_KEY} *[-+]="
 _COUNTING_BY_COMPUTED_KEY = rf"""(?!\[["']\w*["']\]){_COUNTING}"""
-_SETTING = rf"{_KEY} *[-+]?=(?!=)"
-_ADDING = rf"\.(?:add|append|extend|update)\(|{_SETTING}"
+_ADDING = rf"\.(?:add|append|extend|update)\(|{_KEY} *[-+]?=(?!=)"
 
 
 def is_collection(change: Change, tasks: Code, program: ProgramCode) -> bool:
@@ -38,9 +37,10 @@ def is_collection(change: Change, tasks: Code, program: ProgramCode) -> bool:
     if type(old) is dict and old and not new.keys() <= old.keys():
         return False  # ``counts[key] += 1`` needs the program's keys
     source = source_of(tasks.users_of(change))
-    is_built_in = issubclass(type(new), (dict, *COLLECTIONS))  # ``series.add(x)`` only reads
-    if not _is_only_followed_by(change.names[-1], _ADDING if is_built_in else _SETTING, source):
+    if not _is_only_followed_by(change.names[-1], _ADDING, source):
         return False
+    if not issubclass(type(new), (dict, *COLLECTIONS)) and _uses_result(change, source):
+        return False  # ``return series.add(x)`` only reads
     if type(new) is dict and new and not old and re.search(r"\] *[-+]=|\]\.", source):
         return False  # the same after ``lab.counts = dict.fromkeys(names, 0)``
     return program.has_tried_tasks or (issubclass(type(new), list | dict | set) and not new)
@@ -60,7 +60,8 @@ def _is_count_of_trial(change: Change, tasks: Code, program: ProgramCode) -> boo
         return False
     if program.assigns(change) or not program.has_tried_tasks:
         return False
-    if _is_only_followed_by(name, _COUNTING, source):
+    # One of them may read it under another name: ``from config import GRID as G``.
+    if all(_is_only_followed_by(name, _COUNTING, source_of([user])) for user in users):
         return True
     # After ``lab.train(data)``, the tasks need the weights that they also update.
     is_used = program.mentions(change.names[-1]) or any(map(program.calls, users))
@@ -68,6 +69,12 @@ def _is_count_of_trial(change: Change, tasks: Code, program: ProgramCode) -> boo
     return not is_used and bool(
         re.search(_mention_of(name) + _COUNTING_BY_COMPUTED_KEY, source)
     )
+
+
+def _uses_result(change: Change, source: str) -> bool:
+    """Return whether a method of the variable is called anywhere but at a statement's start."""
+    heads = re.findall(rf"(.*){_mention_of(change.names[-1])}\.", source)
+    return not all(re.fullmatch(r"\s*((def|if|else|for)\b.*: )?[\w.]*", k) for k in heads)
 
 
 def _mention_of(name: str) -> str:

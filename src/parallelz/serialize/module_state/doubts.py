@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator
 from types import FunctionType, SimpleNamespace
 
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import goes_by_value
-from parallelz.serialize.module_state.assignments import Code, is_variable, reads_variable
+from parallelz.serialize.module_state.assignments import (
+    Code,
+    is_variable,
+    reads_variable,
+    source_of,
+)
 from parallelz.serialize.module_state.checks import digest_at
 from parallelz.serialize.module_state.collecting import is_only_added_to
 from parallelz.serialize.module_state.loaders import (
@@ -138,7 +144,8 @@ class Doubts:
             return False
         writers = [*filter(parameters_of, self._tasks.writers_of(change))]
         called = filter(self._program.calls, callers_of(writers, self._tasks))
-        return any(map(self._program.passes_arguments, called))
+        helpers = filter(self._program.passes_arguments, called)
+        return any(_passes_on(helper, writer) for helper in helpers for writer in writers)
 
     def _path_beside(self, handle: Change) -> Change | None:
         """Return the string that describes a handle, as after ``connect("runs.db")``."""
@@ -179,9 +186,8 @@ class Doubts:
         is_read = any(user not in writers or reads_variable(user, change) for user in users)
         if not is_read or is_only_added_to(change, tasks):
             return False
-        # ``lab.load()`` has only done early what tasks do when they need it. So has
-        # ``lab.curve("g")``, whose argument only chooses an entry of a memo.
-        is_early = not (is_variable(change) and any(map(program.passes_arguments, writers)))
+        # ``lab.load()`` has only done early what tasks do when they need it.
+        is_early = all(_is_memo_of(k, change) for k in writers if program.passes_arguments(k))
         return not (is_early and self._is_loaded_on_demand(change))
 
     def _is_loaded_on_demand(self, change: Change) -> bool:
@@ -190,6 +196,18 @@ class Doubts:
                 change, self._changes, self._tasks
             )
         return self._on_demand[change.label]
+
+
+def _is_memo_of(writer: FunctionType, change: Change) -> bool:
+    """Return whether a function's arguments only choose an entry, as in ``_curves[band]``."""
+    entry = f"{change.names[-1]}[{', '.join(parameters_of(writer))}]"
+    return not is_variable(change) and entry in source_of([writer])
+
+
+def _passes_on(helper: FunctionType, writer: FunctionType) -> bool:
+    """Return whether a helper gives a local value to a function, unlike in ``buffer(SIZE)``."""
+    calls = re.findall(rf"\b{re.escape(called_name_of(writer))}\(([^)]*)", source_of([helper]))
+    return not {*re.findall(r"\w+", " ".join(calls))}.isdisjoint(helper.__code__.co_varnames)
 
 
 def _is_plain(path: Path) -> bool:

@@ -50,9 +50,11 @@ class EngineVariables:
         variables = _set_by([function, *helpers])
         self._setters.put(id(code), _Setter(function.__name__, chosen, variables))
 
-    def note_call(self, function: FunctionType) -> None:
+    def note_call(self, function: FunctionType, *, has_arguments: bool) -> None:
         """Record that engines run a function now, of which `learn` has been told."""
         if setter := self._setters.get(id(function.__code__)):
+            if not has_arguments:  # ``load()`` only does early what tasks do
+                setter = setter._replace(chosen=set())
             for variable in setter.variables:
                 self._latest[variable] = setter, user_modules.current()
                 self._lost.pop(variable, None)

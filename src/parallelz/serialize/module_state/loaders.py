@@ -35,7 +35,9 @@ def marks_of(
     return [
         change
         for change in others
-        if type(change.value) is bool or not is_data_tested or _is_tested(change, callers)
+        if type(change.value) is bool
+        or not is_data_tested
+        or _names_data(change, loaders, callers)
         if any(
             writer in helpers or not reached_from(writer).isdisjoint(loaders)
             for writer in tasks.writers_of(change)
@@ -119,11 +121,30 @@ def called_name_of(function: FunctionType) -> str:
     return outer[-1] if outer and name in CONSTRUCTORS else name
 
 
+def _names_data(
+    change: Change, loaders: list[FunctionType], callers: set[FunctionType]
+) -> bool:
+    """Return whether a variable is compared with a loader's argument: ``if _name != name``.
+
+    With any other test, as in ``load(_path or DEFAULT)``, tasks need the program's value.
+    """
+    name, source = _pattern_of(change), source_of(callers)
+    other = r"""([\w."'/-]+)"""
+    pairs = re.findall(rf"{name} [!=]= {other}|{other} [!=]= {name}", source)
+    called = "|".join(re.escape(called_name_of(loader)) for loader in loaders)
+    arguments = " ".join(re.findall(rf"\b(?:{called})\((.*)", source))
+    return not {*re.findall(other, arguments)}.isdisjoint(map("".join, pairs))
+
+
+def _pattern_of(change: Change) -> str:
+    name = rf"\b(?:\w+\.)*{re.escape(change.names[-1])}\b"
+    if not is_variable(change):  # ``key not in _memo``, or ``STATE["table"] is None``
+        name += rf"(?:\[.{re.escape(str(change.place[1]))}.\])?"
+    return name + r"(?![.\[(])"
+
+
 def _is_tested(change: Change, functions: Iterable[FunctionType]) -> bool:
     """Return whether the source has a test such as ``if not _ready`` or ``_table is None``."""
-    name = rf"\b(\w+\.)*{re.escape(change.names[-1])}\b"
-    if not is_variable(change):  # ``key not in _memo``, or ``STATE["table"] is None``
-        name += rf"(\[.{re.escape(str(change.place[1]))}.\])?"
-    name += r"(?![.\[(])"
+    name = _pattern_of(change)
     test = re.compile(rf"(not|not in|[!=]=) {name}|{name} (is|or|[!=]=) |if (\S+ in )?{name}:")
     return test.search(source_of(functions)) is not None

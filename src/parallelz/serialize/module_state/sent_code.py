@@ -43,7 +43,7 @@ class SentCode:
         self._functions: LRU[int, FunctionType] = LRU(DEFINITIONS_MAX)  # by the id of the code
         self._calls: LRU[int, CodeType] = LRU(DEFINITIONS_MAX)  # by its id
 
-    def add_call(self, function: object) -> None:
+    def add_call(self, function: object, *, has_arguments: bool) -> None:
         """Record that engines run a callable, so that maps keep what it sets in modules.
 
         The user's functions that it leads to are recorded, too. A repeated call costs almost
@@ -53,7 +53,7 @@ class SentCode:
             return
         inner = function
         while type(inner) is partial:
-            inner = inner.func
+            inner, has_arguments = inner.func, True
         if type(inner) is MethodType:
             inner = inner.__func__
         if type(inner) is not FunctionType:
@@ -62,7 +62,7 @@ class SentCode:
         if self._calls.get(id(inner.__code__)) is not inner.__code__:
             self._calls.put(id(inner.__code__), inner.__code__)
             self.variables.learn(inner, self.add(function, values_read_by(function)))
-        self.variables.note_call(inner)
+        self.variables.note_call(inner, has_arguments=has_arguments)
 
     def is_called(self, function: FunctionType) -> bool:
         """Return whether the client has called this function on engines directly.

@@ -38,4 +38,8 @@ def _code_of_magic(call: re.Match[str]) -> str:
 
     # The code may have magics of its own, or a line such as ``!ls``.
     manager = TransformerManager()  # type: ignore[no-untyped-call]
-    return unwrapped(manager.transform_cell(ast.literal_eval(call[1]))).rstrip("\n")
+    try:
+        code = manager.transform_cell(ast.literal_eval(call[1]))
+    except SyntaxError:  # the history also has the cells that have failed
+        return call[0]
+    return unwrapped(code).rstrip("\n")

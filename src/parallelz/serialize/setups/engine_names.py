@@ -175,7 +175,7 @@ class EngineNames:
 
         `is_persistent` says that it is an initializer, which later engines run, too.
         """
-        self.direct_code.add_call(function)
+        self.direct_code.add_call(function, has_arguments=any(call[1:]))
         self.direct_code.variables.has_initializer |= is_persistent
         while type(function) is partial:
             function = function.func

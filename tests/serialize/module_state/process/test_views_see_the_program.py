@@ -18,6 +18,13 @@ def scaled(x): return STEPS * x
 def rank(_): return RANK
 def first(_): return STEPS, float(TABLE[0])
 def archived(_): return STEPS, len(ARCHIVE)
+PAGES = None
+def load_pages(width):
+    global PAGES
+    PAGES = [f"{n:{width}}" for n in range(2000)]
+def page_width(_):
+    if PAGES is None: load_pages(1000)
+    return len(PAGES[0])
 def set_up(rank):
     global RANK
     RANK = rank
@@ -72,16 +79,15 @@ PROGRAMS = {
             assert lv.apply_sync(lab.scaled, 1) == 1
         assert rc[:].map_sync(lambda _: vars(lab)["STE" + "PS"], [1]) == [1]
     """,
-    "a long list is measured again only when it has other items": """
+    "a long list that tasks can load is measured again only when it has other items": """
         from unittest import mock
         from parallelz.serialize.module_state.packing import Packer
-        lab.ARCHIVE = [f"{n:1000}" for n in range(2000)]
-        with warns("too large"):
-            one(lab.archived)
-        with warns("too large"), mock.patch.object(Packer, "exceeds", side_effect=SystemExit):
-            one(lab.archived)
-        lab.ARCHIVE[:] = [each[-100:] for each in lab.ARCHIVE]
-        assert one(lab.archived) == (1, 2000)
+        lab.load_pages(1000)
+        assert one(lab.page_width) == 1000
+        with mock.patch.object(Packer, "exceeds", side_effect=SystemExit):
+            assert one(lab.page_width) == 1000
+        lab.PAGES[:] = [each[-100:] for each in lab.PAGES]
+        assert one(lab.page_width) == 100
     """,
     "a reload of a helper is reported if it undoes a direct call": """
         import importlib, pathlib

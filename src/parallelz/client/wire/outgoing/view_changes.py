@@ -240,12 +240,13 @@ class ViewChanges(ModuleChanges):
     def _exceeds_room(self, ranks: Ranks) -> bool:
         """Return whether the pickle of the changes to one variable is too large.
 
-        Finding that out for 100,000 records takes 0.1 s. So a long container stays too large
-        while it has the same objects, until the next cell of a notebook.
+        Finding that out for 100,000 records takes 0.1 s. So a long container that tasks can
+        load themselves stays too large while it has the same objects, until the next cell of a
+        notebook. Any other is measured again, because the program may have shrunk its records.
         """
         change, *others = ranks
         value = change.value
-        if others or not snapshots.is_long(value):
+        if others or not (snapshots.is_long(value) and self._tasks.writers_of(change)):
             return self._packer.exceeds(ranks, self._room_bytes)
         items = hash((*map(id, gc.get_referents(value)),))
         state = items, self._room_bytes, len(cells())
