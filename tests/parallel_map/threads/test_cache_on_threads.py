@@ -355,6 +355,94 @@ def test_what_the_loop_reads_is_no_input_of_tasks(service, script, cached_imap):
     assert os.stat.__class__ is len.__class__, "the original is back"
 
 
+HOLDING_AN_OUTPUT = {
+    "args": """
+import argparse
+args = argparse.Namespace(model="small", output="out.txt")
+def ask(x): return get(args.model + x)
+""",
+    "dataclass": """
+import dataclasses
+@dataclasses.dataclass
+class Settings:
+    model: str = "small"
+    output: str = "out.txt"
+settings = Settings()
+def ask(x): return get(settings.model + x)
+""",
+    "class": """
+import pathlib
+class Annotator:
+    def __init__(self, output="out.txt"):
+        self.output = pathlib.Path(output)
+    def ask(self, x): return get(x)
+    def save(self): self.output.write_text("out.txt")
+ask = Annotator().ask
+""",
+}
+
+
+@pytest.mark.parametrize("kind", HOLDING_AN_OUTPUT)
+def test_an_output_of_the_program_is_no_input_of_tasks(service, script, cached_imap, kind):
+    for _ in range(2):
+        for answer in cached_imap(script(HOLDING_AN_OUTPUT[kind])["ask"], "abc", n=1):
+            with open("out.txt", "a") as file:
+                file.write(answer)
+    assert service.paid == 3
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        "reader.by_attribute",
+        "reader.by_method",
+        "reader.by_constant",
+        "reader.by_property",
+        "reader.by_alias",
+        "reader",
+        "lambda _: unseen(vars(args)['table'])",
+        "lambda _: Reader(args).text",
+    ],
+)
+def test_a_path_that_tasks_can_reach_counts(cached_map, task):
+    source = """
+import argparse, os
+args = argparse.Namespace(table="table.txt")
+def unseen(name): return os.access(name, os.F_OK)  # as C code reads a file
+class Reader:
+    def __init__(self, args=None): self.text = args and unseen(args.table)
+    def __call__(self, _, name="other.txt"): return unseen(name)
+    def by_attribute(self, _): return unseen(self.name)
+    def by_method(self, _): return self.by_attribute(0)
+    def by_constant(self, _): return unseen("third.txt")
+    def by_property(self, _): return self.lazy
+    def by_alias(self, _): return self.alias(0)
+    lazy, alias = property(lambda self: unseen(self.title)), by_constant
+reader = Reader()
+reader.name, reader.title = "fourth.txt", "fifth.txt"
+"""
+    f = defined(f"{source}f = {task}")["f"]
+    assert cached_map(f, [0]) == [False]
+    for name in "table", "other", "third", "fourth", "fifth":
+        Path(f"{name}.txt").write_text("new")
+    assert cached_map(f, [0]) == [True]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def ask(x, api_key={key!r}): return get(x, Key=api_key)",
+        "import dataclasses\n@dataclasses.dataclass\nclass Settings: api_key: str = {key!r}"
+        "\nsettings = Settings()\ndef ask(x): return get(x, Key=settings.api_key)",
+    ],
+    ids=["function", "dataclass"],
+)
+def test_a_new_key_as_a_default_costs_nothing(service, script, cached_map, source):
+    for key in KEY, OTHER_KEY:
+        cached_map(script(source.format(key=key))["ask"], "a")
+    assert service.paid == 1
+
+
 # -- side effects --------------------------------------------------------------------------
 
 
@@ -417,6 +505,18 @@ async def ask(x):
         return get(x)
     except OSError:
         return None
+""",
+    "decorator": """
+def forgiving(f):
+    @functools.wraps(f)
+    def wrapper(x):
+        try:
+            return f(x)
+        except OSError:
+            return None
+    return wrapper
+library = {"__name__": "urllib.retries", "functools": functools}
+ask = type(forgiving)(forgiving.__code__, library)(lambda x: get(x))
 """,
     "gathered": """
 import asyncio

@@ -262,15 +262,18 @@ class CachedItems:
                 " failed request. Let errors escape, and pass return_exceptions=True"
             )
             self._warn("unwatched", CorrectnessWarning(text))
-        if (error := attempt.first_error) is None:
+        if (error := attempt.first_error) is not None:
+            event, brief = f"caught {failure_text(error)}", f"caught {type(error).__name__}"
+        elif attempt.failed_status:
+            event = brief = f"received the status {attempt.failed_status}"
+        else:
             return False
         text = (
-            f"item {number} of {self._name} has caught {failure_text(error)}. The results of"
-            " such items may be placeholders, so they are not cached, and the next run repeats"
-            " them"
+            f"item {number} of {self._name} has {event}. The results of such items may be"
+            " placeholders, so they are not cached, and the next run repeats them"
         )
         self._warn("caught", PerformanceWarning(text))
-        self._mark(_key_of_reason(miss.key), f"it had caught {type(error).__name__}")
+        self._mark(_key_of_reason(miss.key), f"it had {brief}")
         return True
 
     def _store(self, miss: _Miss, value: object, report: Report | None) -> None:

@@ -6,8 +6,11 @@
         return None  # in the cache, this would stay for ever
 
 An error is forgotten when its line runs again in the same frame, so a loop of retries that
-succeeds is no problem. Errors are seen through `sys.settrace`, which slows Python down. So a
-task is traced only if the user's code has a handler, and only once it may use the network.
+succeeds is no problem. The status of the last response counts, too, because an outage may show
+only as a `KeyError` in ``response.json()["choices"]``.
+
+Both are seen through `sys.settrace`, which slows Python down. So a task is traced only if its
+code has a handler, and only once it may use the network.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ __tracebackhide__ = is_parallelz_error
 
 _GOING_ONLINE = frozenset(["socket.connect", "socket.getaddrinfo", "http.client.send"])
 _CATCHING_WORDS = frozenset(["suppress", "gather", "retry_with"])  # the last is tenacity's
+_CREATING_RESPONSES = frozenset(each.status[0] for each in LIBRARIES.values())
+_PASSING_STATUSES = frozenset([401, 402, 408, 429, *range(500, 600)])  # unlike "not found"
 
 _attempt: ContextVar[Attempt | None] = ContextVar("attempt", default=None)
 _running: set[Attempt] = set()
@@ -42,7 +47,7 @@ class UserCode:
     Attributes
     ----------
     may_catch
-        Whether it has any handler, even that of a ``with`` block.
+        Whether it has any handler, even that of a ``with`` block or of a decorator.
     catches
         Whether it has one that is meant for errors.
     keeps_connections
@@ -61,6 +66,7 @@ class UserCode:
         words = found.words.union(*map(vars, found.functions))
         self.catches |= any(map(_has_except, codes)) or bool(words & _CATCHING_WORDS)
         is_unknown = not self.modules <= sys.modules.keys()  # if only tasks import a module
+        codes += (each.__code__ for each in found.functions if "__wrapped__" in vars(each))
         self.may_catch |= self.catches or is_unknown or any(k.co_exceptiontable for k in codes)
         self.keeps_connections |= not found.packages.isdisjoint(LIBRARIES)
 
@@ -69,12 +75,14 @@ class Attempt:
     """Watches one call of the user's function, as a ``with`` block around `call_task`.
 
     `is_unwatched` says whether a debugger or a tool for coverage has taken the tracing.
+    `failed_status` is that of the last response, if a later request may fare better; or 0.
     """
 
     def __init__(self, code: UserCode) -> None:
         self._code = code
         self._caught: dict[FrameType, dict[int, BaseException]] = {}  # by frame and line
         self._is_online = self.is_unwatched = False
+        self.failed_status = 0
 
     @property
     def first_error(self) -> BaseException | None:
@@ -96,10 +104,9 @@ class Attempt:
         if self._code.may_catch:
             _running.add(self)
             _attempt.set(self)  # in the context of this attempt
+            _install_hook()  # also for the threads of `asyncio.to_thread`
             if self._code.keeps_connections:
                 self._trace_this_thread()
-            else:
-                _install_hook()
 
     def __exit__(self, *_: object) -> None:
         _running.discard(self)
@@ -115,7 +122,7 @@ class Attempt:
 
     def go_online(self) -> None:
         """Begin to watch a task that is already running in this thread."""
-        if not self._trace_this_thread():
+        if (self._is_online and sys.gettrace() is _at_call) or not self._trace_this_thread():
             return
         for frame, _ in traceback.walk_stack(sys._getframe()):
             if frame.f_code in _STARTS:
@@ -124,11 +131,19 @@ class Attempt:
 
     def at_call(self, frame: FrameType) -> Any:  # noqa: ANN401 - a function for `settrace`
         if frame.f_globals.get("__name__") not in self._code.modules:
+            if frame.f_code.co_qualname in _CREATING_RESPONSES:
+                self._note_response(frame)
             return None
         if self._caught:
             self._forget_earlier_attempt(frame)
         frame.f_trace_lines = frame in self._caught  # a coroutine is called at each step
         return self._at_event
+
+    def _note_response(self, frame: FrameType) -> None:
+        if library := LIBRARIES.get(str(frame.f_globals.get("__name__")).partition(".")[0]):
+            status = frame.f_locals.get(library.status[1])
+            if isinstance(status, int):
+                self.failed_status = status if status in _PASSING_STATUSES else 0
 
     def _at_event(self, frame: FrameType, event: str, arg: Any) -> Any:  # noqa: ANN401
         if event == "line":
@@ -147,11 +162,11 @@ class Attempt:
         """Forget a failed call that a library, such as tenacity, now repeats in `frame`."""
         callers = {each for each, _ in traceback.walk_stack(frame)} - {frame}
         for earlier, errors in self._caught.copy().items():
-            traces = filter(None, (each.__traceback__ for each in errors.values()))
+            traces = filter(None, (each.__traceback__ for each in [*errors.values()]))
             if earlier.f_code is frame.f_code and any(
                 each.tb_frame in callers and each.tb_frame is not earlier for each in traces
             ):
-                del self._caught[earlier]
+                self._caught.pop(earlier, None)  # the task may have several threads
 
 
 _STARTS = (Attempt.call_task.__code__, Attempt.await_task.__code__)

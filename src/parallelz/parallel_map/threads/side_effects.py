@@ -79,7 +79,7 @@ class SideEffects:
 
     def _first_change(self) -> str:
         try:
-            now = Fingerprint(self._f, live=self._live).parts
+            now = Fingerprint(self._f, live=self._live.later()).parts
         except (RuntimeError, CannotCache):
             return "a variable"
         for label, digest in self._parts.items():

@@ -7,6 +7,7 @@ of each value, and it enters the user's own modules, whose variables may come fr
 from __future__ import annotations
 
 import builtins
+import dataclasses
 import dis
 import enum
 import functools
@@ -38,6 +39,7 @@ from parallelz.serialize.fingerprints.environment import (
     state_of_file,
     versions_behind,
 )
+from parallelz.serialize.fingerprints.idle_paths import HeldPaths, is_plain
 from parallelz.serialize.fingerprints.live import LiveObjects
 from parallelz.serialize.fingerprints.services import address_variables, module_settings
 from parallelz.serialize.fingerprints.values import (
@@ -192,6 +194,7 @@ class Fingerprint:
         self.unique: dict[str, object] = {}
         self.hasher = ValueHasher(self._name_of, is_former=is_former, live=live)
         self.hasher.hides_secrets = True
+        self.hasher.held = HeldPaths() if live else None
         self.labels: dict[int, str] = {}  # of the functions and classes that were found, by id
         self._taken: dict[str, int] = {}
         self.code: list[FunctionType | type] = []  # keeps their ids valid
@@ -210,8 +213,10 @@ class Fingerprint:
         self.subclasses: list[type] = []
         self._put("the function or its bound arguments", root)
         self._follow()
+        self._note_held()
         if with_unnamed:
             self._follow_unnamed(root)
+            self._note_held()
         self._add_surroundings()
         for path in self.hasher.paths.values() if is_former else ():
             self.parts[f"the file {path}"] = state_of_file(path)
@@ -239,6 +244,14 @@ class Fingerprint:
         """The rules by which the function's strings, such as queries, can name variables."""
         return QuotedNames(self.words, self.modules | self.packages)
 
+    def _note_held(self) -> None:
+        held = self.hasher.held
+        for owner, each in held.within_reach(self.functions) if held else ():
+            if type(owner) is FunctionType and type(each) is str:
+                self.texts.add(each)
+            else:
+                self.hasher.note(each)
+
     def _put(self, label: str, value: object, *, is_lenient: bool = False) -> str:
         """Store the digest of a value under `label`, and return the label that was used.
 
@@ -249,7 +262,15 @@ class Fingerprint:
         self.parts[label] = self.hasher.digest(value, label, is_lenient=is_lenient)
         return label
 
-    def _put_variable(self, label: str, name: str, value: object, *, is_imported: bool) -> str:
+    def _put_variable(
+        self,
+        label: str,
+        name: str,
+        value: object,
+        *,
+        is_imported: bool,
+        held: HeldPaths | None = None,
+    ) -> str:
         """Like `_put`, for the value of the variable or attribute `name`.
 
         With `is_imported`, each engine creates the value from a source that the key covers, so
@@ -257,7 +278,8 @@ class Fingerprint:
         """
         if self._live is None:
             return self._put(label, value, is_lenient=is_imported)
-        return self._put(label, ... if self._live.is_secret(name, value) else value)
+        value = self._live.stand_in(name, value)
+        return self._put(label, held.hold(name, value) if held else value)
 
     def _numbered(self, label: str) -> str:
         count = self._taken[label] = self._taken.get(label, 0) + 1
@@ -436,7 +458,7 @@ class Fingerprint:
         variables = self._add_globals(function, label)
         put(f"the code of {label}", (digest_of_code(code), function.__name__, variables))
         if any(defaults := (function.__defaults__, function.__kwdefaults__)):
-            put(f"a default argument of {label}", defaults)
+            put(f"a default argument of {label}", self._live_defaults(function) or defaults)
         if attributes := vars(function):
             if self._live and "retry_with" in attributes:  # tenacity counts its attempts there
                 attributes = attributes | {"statistics": None}
@@ -448,6 +470,17 @@ class Fingerprint:
                 self._put(variable, value, is_lenient=True)
             else:
                 self._put_variable(variable, name, value, is_imported=is_imported)
+
+    def _live_defaults(self, function: FunctionType) -> dict[str, object] | None:
+        """Return a function's default arguments by name, under the rules for threads."""
+        if self._live is None or (held := self.hasher.held) is None:
+            return None
+        names = function.__code__.co_varnames[: function.__code__.co_argcount]
+        found = dict(zip(names[::-1], (function.__defaults__ or ())[::-1], strict=False))
+        found = self._live.hidden(found | (function.__kwdefaults__ or {}))
+        if function.__name__ == function.__qualname__:  # no method
+            return found
+        return {name: held.hold(function, each) for name, each in found.items()}
 
     def _add_globals(self, function: FunctionType, label: str) -> list[str]:
         """Hash the globals and imports of a function, as parts of the cache key.
@@ -466,7 +499,7 @@ class Fingerprint:
             self._at_module(module.__name__)
         read = facts_of(code)
         self.words |= read.words
-        self.texts |= read.texts
+        self._add_texts(function, read.texts)
         if is_of_program:
             _check_dynamic(function, label)
         self._add_imports_of(function, label, module)
@@ -483,6 +516,13 @@ class Fingerprint:
             elif is_of_program and name in read.needed_names and name not in vars(builtins):
                 self.missing |= {name} - read.class_variables
         return labels
+
+    def _add_texts(self, function: FunctionType, texts: frozenset[str]) -> None:
+        if self.hasher.held and function.__name__ != function.__qualname__:  # maybe a method
+            for text in texts:
+                self.hasher.held.hold(function, text)
+        else:
+            self.texts |= texts
 
     def _add_variable(self, names: dict[str, Any], name: str, module: ModuleType | None) -> str:
         label = self._variables.get((id(names), name))
@@ -521,7 +561,8 @@ class Fingerprint:
         self._put(f"the class {label}", whole, is_lenient=is_lenient)
         for name, value in attributes.items():
             attribute = f"the attribute {label}.{name}"
-            self._put_variable(attribute, name, value, is_imported=is_lenient)
+            held = self.hasher.held if is_plain(kind) else None
+            self._put_variable(attribute, name, value, is_imported=is_lenient, held=held)
 
     # -- modules ---------------------------------------------------------------------------
 
@@ -661,6 +702,8 @@ class Fingerprint:
         if name not in sys.modules:  # so nothing tells which of its code is used
             self.words |= facts_of(code).words
             self.texts |= facts_of(code).texts
+            if self.hasher.held:
+                self.hasher.held.called |= facts_of(code).words
         package = name if source.is_package else name.rpartition(".")[0]
         imported = imports_in(text, package)
         if _imports_any_name(code):
@@ -696,7 +739,8 @@ class Fingerprint:
                     self._put(_ENVIRONMENT_LABEL + name, os.environ[name])
         # Clients send the docstrings and annotations of tools as prompts.
         if self._live or not _READ_DOCSTRINGS.isdisjoint(self.words):
-            self._put("a docstring", [each.__doc__ for each in self.code], is_lenient=True)
+            docstring = _written_docstring if self._live else lambda each: each.__doc__
+            self._put("a docstring", [*map(docstring, self.code)], is_lenient=True)
 
     def _add_annotations(self) -> None:
         """Add the annotations of the functions, if any code can read them."""
@@ -769,6 +813,14 @@ def _inherited_annotations(kind: type) -> object:
         return kind.__annotations__
     except Exception:  # noqa: BLE001 - annotations are the user's code
         return None
+
+
+def _written_docstring(code: FunctionType | type) -> object:
+    """Return a docstring, but not the one that `dataclass` makes, which may show a secret."""
+    is_made = dataclasses.is_dataclass(code) and str(code.__doc__).startswith(
+        f"{code.__name__}("
+    )
+    return None if is_made else code.__doc__
 
 
 def _is_code(value: object) -> bool:

@@ -7,9 +7,11 @@ one gives the same answers. No result that contains a secret may be stored.
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import sys
+import weakref
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from functools import cached_property
@@ -38,6 +40,7 @@ _WITHOUT_EFFECT = frozenset(
         *("_thread.lock", "_thread.RLock", "_thread._local", "threading.Semaphore"),
         *("asyncio.Lock", "asyncio.Semaphore", "ssl.SSLContext", "pydantic.SecretStr"),
         *("tqdm.tqdm", "rich.Console", "rich.Progress", "tenacity.BaseRetrying"),
+        *("loguru.Logger", "ratelimit.RateLimitDecorator", "aiolimiter.AsyncLimiter"),
     ]
 )
 _CLIENTS = {f"{name}.{each.client}": each for name, each in LIBRARIES.items() if each.client}
@@ -52,6 +55,8 @@ class LiveObjects:
 
     def __init__(self) -> None:
         self._secrets: set[bytes] = set()
+        self._clients: weakref.WeakSet[object] = weakref.WeakSet()  # that keys have covered
+        self._is_later = False
         self.hidden(os.environ)
         self.is_secret("api_key", getattr(sys.modules.get("openai"), "api_key", None))
 
@@ -66,9 +71,32 @@ class LiveObjects:
             self._secrets.add(words[-1].encode(errors="replace"))
         return True
 
+    def later(self) -> LiveObjects:
+        """Return rules that overlook the clients which tasks have made at their first use.
+
+        They are not for keys, because such a client may outlast a change of its address.
+        """
+        rules = copy.copy(self)
+        rules._is_later = True
+        return rules
+
+    def _is_new_client(self, value: object) -> bool:
+        if not self._is_later:
+            return False
+        package = str(type(value).__module__).partition(".")[0]
+        bases = type(value).__mro__ if package in LIBRARIES else ()
+        is_client = any(f"{package}.{each.__name__}" in _CLIENTS for each in bases)
+        return is_client and value not in self._clients
+
+    def stand_in(self, name: object, value: object) -> object:
+        """Return what counts for a variable, attribute or entry; ``...`` for a secret."""
+        if self.is_secret(name, value):
+            return ...
+        return None if self._is_new_client(value) else value
+
     def hidden(self, values: Mapping[Any, object]) -> dict[Any, object]:
-        """Return a copy of a mapping, with ``...`` for each secret."""
-        return {k: ... if self.is_secret(k, each) else each for k, each in values.items()}
+        """Return a copy of a mapping, with the `stand_in` for each value."""
+        return {name: self.stand_in(name, each) for name, each in values.items()}
 
     def parts_of(self, value: Any, bases: Iterable[str]) -> list[object] | None:  # noqa: ANN401
         """Return what stands for a client or lock in a key, or None for any other object.
@@ -80,6 +108,8 @@ class LiveObjects:
             return [value.name, value.get(None)]
         for base in bases:
             if base in _CLIENTS:
+                if not is_own(kind.__module__):
+                    self._clients.add(value)
                 package = sys.modules[base.partition(".")[0]]
                 return [package, *self._parts_of_client(value, _CLIENTS[base])]
             if base in _WITHOUT_EFFECT and not is_own(kind.__module__):
@@ -129,16 +159,20 @@ class LiveObjects:
         if any(secret in data for secret in self._secrets.copy()):
             raise CannotCache(_CONTAINS_SECRET)
 
+    def without_memos(self, kind: type, state: Any) -> object:  # noqa: ANN401 - any state
+        """Return the pickled state of an object without the cached properties of a library.
 
-def without_memos(kind: type, state: Any) -> object:  # noqa: ANN401 - any state
-    """Return the pickled state of an object without the cached properties of a library.
-
-    Use fills these, as it does for langchain's models and openai's resources.
-    """
-    if type(state) is not dict or is_own(kind.__module__):
-        return state
-    return {
-        name: without_memos(kind, each) if name == "__dict__" else each  # as pydantic nests it
-        for name, each in state.items()
-        if not isinstance(getattr(kind, str(name), None), cached_property)
-    }
+        Use fills these, as it does for langchain's models and openai's resources.
+        """
+        if type(state) is not dict:
+            return state
+        is_users = is_own(kind.__module__)
+        if is_users and not self._is_later:
+            return state
+        kept = {  # pydantic nests the state
+            name: self.without_memos(kind, each) if name == "__dict__" else each
+            for name, each in state.items()
+            if not isinstance(getattr(kind, str(name), None), cached_property)
+            or (is_users and not self._is_new_client(each))
+        }
+        return kept or None  # as pickle has it

@@ -26,6 +26,8 @@ class Library(NamedTuple):
         How its environment variables begin, if not with its name.
     is_unread
         Returns whether the body of an object of its class ``Response`` is still to be streamed.
+    status
+        The method that creates a response, and its parameter for the status.
     """
 
     client: str = ""
@@ -33,6 +35,7 @@ class Library(NamedTuple):
     settings: tuple[str, ...] = ()
     prefix: str = ""
     is_unread: Callable[[Any], bool] = lambda _: False
+    status: tuple[str, str] = ("", "")
 
 
 def _of_httpx(client: Any) -> list[object]:  # noqa: ANN401
@@ -45,7 +48,12 @@ def _of_sdk(client: Any) -> list[object]:  # noqa: ANN401
     return [str(client.base_url), client._custom_headers, client._custom_query, *inner]
 
 
-_HTTPX = Library("BaseClient", _of_httpx, is_unread=lambda it: "_content" not in vars(it))
+_HTTPX = Library(
+    "BaseClient",
+    _of_httpx,
+    is_unread=lambda it: "_content" not in vars(it),
+    status=("Response.__init__", "status_code"),
+)
 
 LIBRARIES = {
     "aiohttp": Library(),
@@ -64,7 +72,9 @@ LIBRARIES = {
     "requests": Library(
         "Session", lambda it: [it.headers], is_unread=lambda it: not it._content_consumed
     ),
-    "urllib3": Library("PoolManager", lambda it: [it.headers]),
+    "urllib3": Library(
+        "PoolManager", lambda it: [it.headers], status=("HTTPResponse.__init__", "status")
+    ),
 }
 """By the name of the package. Each may keep connections open from one task to the next."""
 

@@ -30,7 +30,8 @@ from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.by_value.type_forms import values_of
 from parallelz.serialize.by_value.walk import PARTS_OF
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.fingerprints.live import LiveObjects, without_memos
+from parallelz.serialize.fingerprints.idle_paths import HeldPaths
+from parallelz.serialize.fingerprints.live import LiveObjects
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers import unsendable
@@ -105,6 +106,8 @@ class ValueHasher:
     ----------
     hides_secrets
         Whether the secrets in dicts are left out. Those of clients always are.
+    held
+        If it is set, it gets the strings and paths in attributes, until `note` is called.
     texts, guarded
         The strings and the `dependent` functions that it has met.
     paths
@@ -123,6 +126,7 @@ class ValueHasher:
     ) -> None:
         self._is_former, self._live = is_former, live
         self.hides_secrets = False
+        self.held: HeldPaths | None = None
         self._name_of = name_of
         self._outer = outer or {}
         self._write: Callable[[Any], object] = len
@@ -179,7 +183,7 @@ class ValueHasher:
             raise CannotCache(f"{label} is nested too deeply to check it for changes") from None
         return made.digest()
 
-    def _add(self, value: Any) -> None:  # noqa: ANN401, C901 - any object
+    def _add(self, value: Any) -> None:  # noqa: ANN401, C901, PLR0912 - any object
         kind: Any = type(value)
         if kind in PLAIN_TYPES:
             self._write(plain_bytes(value))
@@ -195,6 +199,8 @@ class ValueHasher:
             issubclass(kind, type) and kind not in self._reducers
         ):
             self._mark("code", self._name_of(value))
+            if self.held and kind is FunctionType:
+                self.held.meet(value, self._label)
         elif (seen := self.seen.get(id(value))) is not None:
             self._mark("same", seen[0])
         else:
@@ -334,7 +340,13 @@ class ValueHasher:
             )
         if kind is dependent:
             self.guarded.append(value)
-        elif kind is not Upload and issubclass(kind, os.PathLike):
+        else:
+            self.note(value)
+
+    def note(self, value: Any) -> None:  # noqa: ANN401 - any object
+        """Record a value among `paths` or `texts`, if it is a path or a string."""
+        kind = type(value)
+        if kind is not Upload and issubclass(kind, os.PathLike):
             path = os.fsdecode(value)
             self.paths[path] = os.path.abspath(os.path.expanduser(path))
         elif issubclass(kind, str):
@@ -374,7 +386,9 @@ class ValueHasher:
             return [made[0], {*value}, *made[2:]]  # a subclass, whose order does not count
         if len(made) > 2 and not self._is_former:
             self.texts.update(files_behind(kind, made[2]))
-            state = without_memos(kind, made[2]) if self._live else made[2]
+            state = self._live.without_memos(kind, made[2]) if self._live else made[2]
+            if self._live and self.held and type(state) is dict:
+                state = self.held.hold_state(kind, self._live.hidden(state))
             made = (*made[:2], steady_state(kind, state), *made[3:])
         # The fourth and fifth are iterators over the items of a list and of a dict.
         return [

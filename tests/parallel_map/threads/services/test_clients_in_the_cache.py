@@ -327,3 +327,105 @@ async def outside(x):
             assert "inside the function" in "".join(raised.value.__notes__)
 
     asyncio.run(main())
+
+
+CHECKING_THE_STATUS = """
+def ask(x):
+    for _ in range(2):
+        try:
+            response = library.get(f"{url}/{x}")
+            if response.status_code != 200:
+                raise Exception("no answer")
+            return response.json()["text"]
+        except Exception:
+            pass
+"""
+
+
+@pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
+@pytest.mark.parametrize("package", ["httpx", "requests"])
+def test_the_status_of_the_last_response_shows_a_placeholder(service, cached_map, package):
+    library, service.credit = pytest.importorskip(package), 0
+    ask = defined(CHECKING_THE_STATUS, library=library, url=service.url)["ask"]
+    with pytest.warns(PerformanceWarning, match="has received the status 503"):
+        assert cached_map(ask, "a") == [None]
+    service.after_answer = lambda: setattr(service, "credit", 1)
+    assert cached_map(ask, "a") == cached_map(ask, "a") == ["/a None "]
+    assert service.paid == 1
+
+
+@pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
+def test_an_error_that_is_caught_in_another_thread_is_seen(service, cached_map):
+    source = """
+import asyncio
+def fetch(x):
+    try:
+        return requests.get(f"{url}/{x}").raise_for_status()
+    except OSError:
+        return "failed"
+async def ask(x):
+    return await asyncio.to_thread(fetch, x)
+"""
+    names = defined(source, requests=pytest.importorskip("requests"), url=service.url)
+    service.credit = 0
+    with pytest.warns(PerformanceWarning, match="has caught HTTPError"):
+        assert cached_map(names["ask"], "a") == ["failed"]
+
+
+MAKING_A_CLIENT = {
+    "variable": """
+client = None
+def ask(x):
+    global client
+    client = client or requests.Session()
+    return client.get(f"{url}/{x}").status_code
+""",
+    "attribute": """
+class Model:
+    def __init__(self):
+        self.client = None
+    def ask(self, x):
+        self.client = self.client or requests.Session()
+        return self.client.get(f"{url}/{x}").status_code
+ask = Model().ask
+""",
+    "property": """
+import functools
+class Model:
+    client = functools.cached_property(lambda self: requests.Session())
+    def ask(self, x):
+        return self.client.get(f"{url}/{x}").status_code
+ask = Model().ask
+""",
+}
+
+
+@pytest.mark.filterwarnings("error::parallelz.CorrectnessWarning")
+@pytest.mark.parametrize("kind", MAKING_A_CLIENT)
+def test_a_client_that_is_made_at_first_use_is_no_side_effect(service, cached_map, kind):
+    requests = pytest.importorskip("requests")
+    for _ in range(2):
+        ask = defined(MAKING_A_CLIENT[kind], requests=requests, url=service.url)["ask"]
+        assert cached_map(ask, "ab", n=1) == [200, 200]
+    assert service.paid == 2
+
+
+WITHOUT_EFFECT = {
+    "ratelimit": "@ratelimit.limits(calls=100, period=1)\ndef ask(x): return x",
+    "aiolimiter": """
+limiter = aiolimiter.AsyncLimiter(100, 1)
+async def ask(x):
+    async with limiter:
+        return x
+""",
+    "loguru": "log = loguru.logger.bind()\n@log.catch\ndef ask(x): return x",
+}
+
+
+@pytest.mark.filterwarnings("error::parallelz.CorrectnessWarning")
+@pytest.mark.parametrize("package", WITHOUT_EFFECT)
+def test_limiters_and_loggers_count_by_their_type(cached_map, capsys, package):
+    library = {package: pytest.importorskip(package)}
+    for _ in range(2):
+        assert cached_map(defined(WITHOUT_EFFECT[package], **library)["ask"], "a") == ["a"]
+    assert "Found 1 of 1" in capsys.readouterr().err
