@@ -32,13 +32,14 @@ _TABLES = ("pandas.DataFrame", "pandas.Series", "xarray.DataArray", "xarray.Data
 _READING_ON = frozenset(["next", "read", "readline", "readinto", "load", "fromfile"])
 _WRITING = frozenset(["write", "writelines", "writer", "print", "dump", "savetxt", "to_csv"])
 _LOCKS = ("_thread.LockType", "_thread.RLock", "threading.Semaphore")
-_TALLIES = (
+_TALLIES = (  # as in ``seen.add(x)`` or ``counts[k] += 1`` under a lock
     "builtins.set",
     "collections.Counter",
     "collections.defaultdict",
     "collections.deque",
     "numpy.ndarray",
 )
+# As in ``sleep(next_s - monotonic())``.
 _CLOCKS = frozenset(["time", "monotonic", "perf_counter", "now"])
 _READERS = ("io.TextIOWrapper", "io.BufferedReader", "io.FileIO", "gzip.GzipFile")
 
@@ -254,7 +255,7 @@ def _is_count(use: _Use) -> bool:
 
 
 def _is_throttle(uses: list[_Use]) -> bool:
-    """Return whether code sleeps by a clock, or sleeps and has no other use for a lock."""
+    """Return whether code sleeps by a clock, or only sleeps, as in ``with lock: sleep(1)``."""
     called = {use.name for use in uses if callable(use.value)}
     called.update(*(use.facts.read_attributes for use in uses))
     has_other_use = any(use.facts.assignments or use.facts.words & _WRITING for use in uses)

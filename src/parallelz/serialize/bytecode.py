@@ -141,6 +141,14 @@ def operations(code: CodeType) -> Iterator[tuple[str, int | None]]:
             high = 0
 
 
+def nested_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield `code`, and that of each function and class inside it."""
+    yield code
+    for constant in code.co_consts:
+        if type(constant) is CodeType:
+            yield from nested_in(constant)
+
+
 def is_annotation(code: CodeType) -> bool:
     """Return whether this code computes annotations, which Python 3.14 does on demand.
 

@@ -12,7 +12,7 @@ import pytest
 import parallelz
 from parallelz.client.maps import imap
 from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
-from parallelz.parallel_map.bare import slow_maps
+from parallelz.parallel_map import slow_maps
 from parallelz.system.unsharing.files import OpenFiles
 
 pytestmark = pytest.mark.process

@@ -47,7 +47,6 @@ SCHEDULING = {
 
 REFUSED_BY_THREADS = {
     **dict.fromkeys(SCHEDULING, 'Leave out context="threads"'),
-    "cache": "create your client inside the function",
     "cluster_options": 'Leave out context="threads"',
     "max_running": "pass n",
     "max_runtime": "a timeout of its own",

@@ -15,11 +15,7 @@ from typing import Any, NamedTuple, cast
 
 from parallelz.client.cache.engines import Engines
 from parallelz.client.cache.lookup import GROUP_MAX, Lookup, calls_of
-from parallelz.client.cache.messages import (
-    not_kept_text,
-    program_text,
-    refusal_for,
-)
+from parallelz.client.cache.messages import not_kept_text, program_text, refusal_for
 from parallelz.client.cache.results import (
     CachedMapResult,
     CachedResult,
@@ -46,9 +42,7 @@ from parallelz.errors import CannotCache
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.fingerprints.agreement import report_in
-from parallelz.serialize.fingerprints.calls import (
-    Context,
-)
+from parallelz.serialize.fingerprints.calls import Context
 from parallelz.serialize.functions.definitions import observed
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in

@@ -32,7 +32,8 @@ class RecentAnswers:
 
     def get(self, question: Hashable, check: Callable[[], T], *, is_remote: bool) -> T:
         """Call `check` if that is due. Return its last answer, or raise its CannotCache."""
-        end_s, answer, refusal = self._kept.get(question, (0.0, None, ""))
+        kept = self._kept  # an answer from before a `clear` must not outlast it
+        end_s, answer, refusal = kept.get(question, (0.0, None, ""))
         if time.monotonic() >= end_s:
             # Processor time, so that a busy computer does not delay the notice of a change.
             clock = time.monotonic if is_remote else time.thread_time
@@ -42,7 +43,7 @@ class RecentAnswers:
             except CannotCache as error:
                 refusal = str(error)
             end_s = time.monotonic() + (clock() - began_s) / CHECKS_SHARE
-            self._kept.put(question, (end_s, answer, refusal))
+            kept.put(question, (end_s, answer, refusal))
         if refusal:
             raise CannotCache(refusal)
         return cast("T", answer)

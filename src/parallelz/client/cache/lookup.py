@@ -197,7 +197,7 @@ class Lookup:
         """Return the results of all calls, or None as soon as one is missing.
 
         To go on after that, call `Entries.stamp_again`, and give `find` the same calls from the
-        start, in groups of `GROUP_MAX`. None of them is hashed or read twice.
+        start, in groups of `GROUP_MAX`. None of them is hashed twice.
         """
         whole: list[Located] = []
         with refusal_for(self.name), collection_paused():

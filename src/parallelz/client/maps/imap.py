@@ -418,11 +418,13 @@ class LazyMapIterator(ResultIterator):
             self._may_group = self._feed.may_group = True
             self._spare_count = partial(spare_count, sequences)
 
-    def _next_batch(self) -> list[ResultValue]:
+    def _next_results(self, note: Callable[[int, float, float], object]) -> list[ResultValue]:
         """Like `next`, but also return the rest of a chunk, or of a step's arrived results.
 
-        No error or output lies between them, and no input is read after the first.
+        No error or output lies between them, and no input is read after the first. If tasks
+        are timed, `note` gets their number, and the seconds of waiting and of work.
         """
+        began_s, self._reading_s, self._work_s = time.monotonic(), 0.0, 0.0
         batch = [next(self), *reversed(self._items)]
         self._items = []
         while len(batch) < self._step and self._has_next():
@@ -431,6 +433,8 @@ class LazyMapIterator(ResultIterator):
                 break
             self._take_next(is_argument=False)
             batch.append(self._items.pop())
+        if self._is_timed:
+            note(len(batch), time.monotonic() - began_s - self._reading_s, self._work_s)
         return batch
 
     def _is_exhausted(self) -> bool:

@@ -1,7 +1,7 @@
 """Tells which items of its input a lazy map may read early.
 
 The loop over the results may be feeding that input, which would end too soon or block if it
-were read early. So only *spare* items are: those that are known to exist already.
+were read early. So the map reads only *spare* items early, which are known to exist already.
 """
 
 from __future__ import annotations

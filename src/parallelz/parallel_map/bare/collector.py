@@ -7,7 +7,8 @@ from itertools import chain, compress
 from typing import TYPE_CHECKING, Any
 
 from parallelz.errors import RemoteError
-from parallelz.parallel_map.bare import late_imports, slow_maps
+from parallelz.parallel_map import slow_maps
+from parallelz.parallel_map.bare import late_imports
 from parallelz.parallel_map.bare.board import FIRST_NUMBER, RECORDED, UNFINISHED
 from parallelz.parallel_map.bare.processes import Child
 from parallelz.parallel_map.bare.records import FRAMES, ITEM, MESSAGE, Records

@@ -23,12 +23,12 @@ from parallelz.parallel_map.bare.dealer import Dealer
 from parallelz.parallel_map.bare.display import PERIOD_S, Display
 from parallelz.parallel_map.bare.late_imports import import_noted
 from parallelz.parallel_map.bare.processes import GRACE_S, Child, Guard, programs_of
-from parallelz.parallel_map.bare.slow_maps import Receiving
 from parallelz.parallel_map.bare.task_data import NeedsCluster, TaskData
 from parallelz.parallel_map.bare.worker import Job
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.finished import MapResults
 from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.slow_maps import Receiving
 from parallelz.parallel_map.start_notice import start_notice
 from parallelz.pitfalls.linter import check_open_files, seeded_by_program
 from parallelz.pool.inheritance import keep_connections_if_safe
@@ -227,7 +227,7 @@ class _Run:
         """
         with ExitStack() as shown:
             try:
-                self._fork_workers()
+                self._fork(range(self._job.worker_count))
                 self._job.data.check(is_seeded=self._job.streams is not None)
                 shown.enter_context(self._display.shown(self._children))
                 self._wait_for_all()
@@ -244,9 +244,6 @@ class _Run:
             stack.callback(self._guard.stop)
             for child in self._children:
                 stack.callback(child.close)
-
-    def _fork_workers(self) -> None:
-        self._fork(range(self._job.worker_count))
 
     def _fork(self, numbers: Iterable[int]) -> None:
         """Fork the workers with these numbers, as long as tasks are left for them."""
@@ -292,7 +289,7 @@ class _Run:
             self._refuse_threads()
             self._tasks = missing
             self._job.dealer.begin_again(len(missing))
-            self._fork_workers()
+            self._fork(range(self._job.worker_count))
 
     def _wait(self) -> None:
         """Wait until a worker wakes the program or a periodic update is due, and handle that.

@@ -32,9 +32,9 @@ from parallelz.parallel_map.bare.dealer import Dealer
 from parallelz.parallel_map.bare.late_imports import ImportWatch
 from parallelz.parallel_map.bare.output import TaskMarks
 from parallelz.parallel_map.bare.records import RecordWriter, Staging
-from parallelz.parallel_map.bare.slow_maps import ShortTasks
 from parallelz.parallel_map.bare.task_data import TaskData
 from parallelz.parallel_map.map_call import MapCall
+from parallelz.parallel_map.slow_maps import ShortTasks
 from parallelz.pitfalls.unseeded import watch_new_generators
 from parallelz.protocol.buffers import view_of
 from parallelz.serialize import payload

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import (
     Generator,
     Iterator,
@@ -17,11 +16,11 @@ from parallelz.client.maps.imap import LazyMapIterator
 from parallelz.client.maps.loop_display import LoopDisplay
 from parallelz.client.wire.outgoing.slicing import known_count
 from parallelz.errors import ParallelzError, is_parallelz_error
-from parallelz.parallel_map.bare.slow_maps import ShortLazyTasks, suggest_chunks
 from parallelz.parallel_map.cluster.choice import ClusterChoice
 from parallelz.parallel_map.cluster.ending import end_map
 from parallelz.parallel_map.cluster.workers import Workers
 from parallelz.parallel_map.destination import Destination
+from parallelz.parallel_map.slow_maps import ShortLazyTasks, suggest_chunks
 from parallelz.pitfalls.linter import check_results
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.functions.cache import name_of
@@ -115,12 +114,7 @@ def _batches(
     )
     try:
         while True:
-            began_s, results._reading_s, results._work_s = time.monotonic(), 0.0, 0.0
-            batch = results._next_batch()
-            if results._is_timed:
-                waited_s = time.monotonic() - began_s - results._reading_s
-                short_tasks.add(len(batch), waited_s, results._work_s)
-            yield batch
+            yield results._next_results(short_tasks.add)
     except StopIteration:
         return
     except (Exception, KeyboardInterrupt) as error:

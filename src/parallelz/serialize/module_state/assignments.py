@@ -11,10 +11,10 @@ import linecache
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import cached_property
-from types import CellType, CodeType, FunctionType, ModuleType
+from types import CellType, FunctionType, ModuleType
 from typing import Any
 
-from parallelz.serialize.bytecode import GLOBAL, facts_of
+from parallelz.serialize.bytecode import GLOBAL, facts_of, nested_in
 from parallelz.serialize.module_state.reads import named_parts_of, values_of
 from parallelz.serialize.module_state.source_text import without_comments
 from parallelz.system.imports import places
@@ -221,9 +221,7 @@ def _writes(function: FunctionType, change: Change) -> bool:
 
 def source_of(functions: Iterable[FunctionType]) -> str:
     """Return the lines of these functions and of those inside them, without comments."""
-    codes = [function.__code__ for function in functions]
-    for code in codes:  # it grows meanwhile
-        codes += (each for each in code.co_consts if type(each) is CodeType)
+    codes = [code for function in functions for code in nested_in(function.__code__)]
     lines = {(code.co_filename, line) for code in codes for *_, line in code.co_lines() if line}
     return without_comments("".join(linecache.getline(*line) for line in sorted(lines)))
 

@@ -59,8 +59,8 @@ class EngineVariables:
                 self._latest[variable] = setter, user_modules.current()
                 self._lost.pop(variable, None)
 
-    def has_lost_any(self) -> bool:
-        """Return whether reloads have cost a variable of which the user has not been told."""
+    def note_reloads(self) -> bool:
+        """Note which variables reloads have cost; return whether any needs a warning."""
         now = user_modules.current()
         for variable, (setter, then) in [*self._latest.items()]:
             if then is now:

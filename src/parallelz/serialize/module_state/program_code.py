@@ -7,12 +7,12 @@ import functools
 import re
 import warnings
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from functools import cached_property
 from inspect import CO_VARARGS, CO_VARKEYWORDS
 from types import CodeType, FunctionType
 
-from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.bytecode import facts_of, nested_in
 from parallelz.serialize.module_state.assignments import Code
 from parallelz.serialize.module_state.reads import named_parts_of
 from parallelz.serialize.module_state.source_text import unwrapped, without_comments
@@ -227,11 +227,4 @@ def _codes_in(text: str) -> list[CodeType]:
             code = compile(text, "", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     except (SyntaxError, ValueError):  # a cell that has failed
         return []
-    return [*_nested_in(code)]
-
-
-def _nested_in(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if type(constant) is CodeType:
-            yield from _nested_in(constant)
+    return [*nested_in(code)]

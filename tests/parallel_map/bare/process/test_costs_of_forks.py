@@ -211,7 +211,7 @@ def test_a_variable_that_one_worker_sets_keeps_the_import_in_all_workers(tmp_pat
 
 QUICK_NOTICES = """
         import time
-        from parallelz.parallel_map.bare import slow_maps
+        from parallelz.parallel_map import slow_maps
 
         slow_maps.SLOW_S, slow_maps.SAMPLE_S = 0.1, 0.1
 

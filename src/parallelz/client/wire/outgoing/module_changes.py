@@ -118,7 +118,7 @@ class ModuleChanges:
 
     def warn_of_reloads(self) -> None:
         """Warn if the map reads what a direct call had set before engines lost their module."""
-        if self._direct_code.variables.has_lost_any():
+        if self._direct_code.variables.note_reloads():
             for text in self._direct_code.variables.warnings_for(self._tasks):
                 warn_user(text, CorrectnessWarning)
 

@@ -21,8 +21,8 @@ SHORT_TASK_S = 50e-6
 """If a task needs more processor time, that is due to its data, and chunks do not help."""
 
 SAMPLE_S = 0.5
-SAMPLE_COUNT = 500
-WAITING_SHARE_MIN = 1 / 3
+SAMPLE_COUNT = 500  # results of a lazy map that are judged together
+WAITING_SHARE_MIN = 1 / 3  # below this, the input or the loop's body is the bottleneck
 FUNCTION_SHARE_MAX = 0.5
 RECEIVING_SHARE_MIN = 0.8
 
