@@ -112,6 +112,13 @@ def test_imap_keeps_nothing_but_a_key_for_each_item(cached_imap):
         results.close()
 
 
+def test_imap_refuses_an_item_after_the_results_before_it(cached_imap):
+    results = cached_imap(bool, [1, 0, (each for each in "ab")])
+    assert [next(results), next(results)] == [True, False]
+    with pytest.raises(CannotCache, match="an argument"):
+        next(results)
+
+
 def test_hits_do_not_count_for_the_rate(script, cached_map, capsys):
     get = script("")["get"]
     cached_map(get, "abc")
@@ -170,6 +177,7 @@ def test_a_new_key_costs_nothing(service, script, cached_map, monkeypatch, place
         ("max_tokens", "12"),
         ("sort_key", "ab"),
         ("password", "ab"),
+        ("prior_authorization", ["required", "not required"]),
         ("PRIOR_AUTHORIZATION", ["Is this a request?", "Is this a refusal?"]),
     ],
 )

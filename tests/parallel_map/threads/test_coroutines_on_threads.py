@@ -101,4 +101,4 @@ def test_an_object_of_another_loop_gets_advice():
         asyncio.run(wait(0.01))
     with pytest.raises(ConnectionError) as raised:
         tmap(wait, [TIMEOUT_S])
-    assert any("Create it anew before the map" in note for note in raised.value.__notes__)
+    assert any("Create a new one before the map" in note for note in raised.value.__notes__)

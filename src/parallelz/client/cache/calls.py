@@ -51,7 +51,6 @@ from parallelz.serialize.references import Reference
 from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
-from parallelz.system.output.safe_writes import write_news
 from parallelz.warning_categories import CorrectnessWarning
 
 CacheChoice = bool | str | os.PathLike[str] | Cache
@@ -189,8 +188,7 @@ class CachedCalls:
         places = [self._place(call)]
         if self._found_count and self._keys.digest not in self._use.said:
             self._use.said.add(self._keys.digest)  # once, because a loop may make many calls
-            count = len(self._entries.shelf)
-            write_news(f"Found results of {self._name} in the cache, {count:,} in all\n")
+            self._lookup.reasons.report_hit()
         return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
 
     def map(

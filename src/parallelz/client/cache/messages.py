@@ -75,6 +75,10 @@ class MissReasons:
                 cause = EARLIER_ITEMS_TEXT
             write_news(f"{text}: {cause}\n")
 
+    def report_hit(self) -> None:
+        """Print that results are being found, if the number of calls is not known yet."""
+        write_news(f"Found results of {self._name} in the cache, {len(self._shelf):,} in all\n")
+
     def reason_for(self, number: int) -> str:
         if number in self.of_tasks:
             return self.of_tasks[number]

@@ -37,7 +37,6 @@ from parallelz.serialize.fingerprints.calls import CallKeys, Context
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.live import LiveObjects
 from parallelz.serialize.fingerprints.uses import working_directory
-from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.store.log_files import Stored
@@ -88,7 +87,6 @@ class CachedItems:
         self._topics: set[str] = set()  # of the warnings so far
         self._lazy_found_count = self._lazy_count = 0
         self._has_said_why = False
-        self._may_edit_files = not are_passive(call.sequences)  # as a generator of items may
         cache = cache_of(call.flags["cache"])
         assert cache is not None
         more = {"the kind of workers": b"threads"}
@@ -135,14 +133,11 @@ class CachedItems:
     def look_up_next(self, number: int, row: Row) -> dict[int, object]:
         """Return the stored result of a lazy map's next item by its number, or nothing."""
         self._keys.look_again()
-        if self._may_edit_files:
-            self._entries.look_again()
         self._lazy_count += 1
         if found := self._look_up([(number, row)]):
             self._lazy_found_count += 1
             if self._lazy_found_count == 1:
-                total = f"{len(self._shelf):,} in all"
-                write_news(f"Found results of {self._name} in the cache, {total}\n")
+                self._reasons.report_hit()
             return found
         if self._outdated:
             self._say_why(*self._outdated)

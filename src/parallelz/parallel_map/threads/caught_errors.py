@@ -10,7 +10,7 @@ succeeds is no problem. The status of the last response counts, too, because an 
 only as a `KeyError` in ``response.json()["choices"]``.
 
 Both are seen through `sys.settrace`, which slows Python down. So a task is traced only if its
-code has a handler, and only once it may use the network.
+code has a handler or reads a status, and only once it may use the network.
 """
 
 from __future__ import annotations
@@ -19,13 +19,14 @@ import functools
 import itertools
 import sys
 import traceback
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from types import CodeType, CoroutineType, FrameType
 from typing import Any
 
 from parallelz.errors import is_parallelz_error
-from parallelz.serialize.bytecode import operations
+from parallelz.parallel_map.map_errors import chain_of
+from parallelz.serialize.bytecode import nested_in, operations
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.services import LIBRARIES
 from parallelz.serialize.modules.user_modules import is_own
@@ -34,6 +35,7 @@ __tracebackhide__ = is_parallelz_error
 
 _GOING_ONLINE = frozenset(["socket.connect", "socket.getaddrinfo", "http.client.send"])
 _CATCHING_WORDS = frozenset(["suppress", "gather", "retry_with"])  # the last is tenacity's
+_OF_STATUS = frozenset(["status_code", "ok", "is_success"])  # ``r.json() if r.ok else None``
 _CREATING_RESPONSES = frozenset(each.status[0] for each in LIBRARIES.values())
 _PASSING_STATUSES = frozenset([401, 402, 408, 429, *range(500, 600)])  # unlike "not found"
 
@@ -47,7 +49,8 @@ class UserCode:
     Attributes
     ----------
     may_catch
-        Whether it has any handler, even that of a ``with`` block or of a decorator.
+        Whether it has any handler, even that of a ``with`` block or of a decorator,
+        or reads a status.
     catches
         Whether it has one that is meant for errors.
     keeps_connections
@@ -62,12 +65,13 @@ class UserCode:
         own = [each for each in found.functions if is_own(each.__globals__.get("__name__"))]
         self.modules.update(each for each in found.modules if is_own(each))
         self.modules.update(each.__globals__["__name__"] for each in own)
-        codes = [code for each in own for code in _with_inner(each.__code__)]
+        codes = [code for each in own for code in nested_in(each.__code__)]
         words = found.words.union(*map(vars, found.functions))
         self.catches |= any(map(_has_except, codes)) or bool(words & _CATCHING_WORDS)
         is_unknown = not self.modules <= sys.modules.keys()  # if only tasks import a module
         codes += (each.__code__ for each in found.functions if "__wrapped__" in vars(each))
         self.may_catch |= self.catches or is_unknown or any(k.co_exceptiontable for k in codes)
+        self.may_catch |= not words.isdisjoint(_OF_STATUS)
         self.keeps_connections |= not found.packages.isdisjoint(LIBRARIES)
 
 
@@ -89,6 +93,7 @@ class Attempt:
         """An error of a service that was caught, and not followed by a success."""
         return next((k for errors in self._caught.values() for k in errors.values()), None)
 
+    # As in `coroutines`, these two names tell `file_events` where a task begins.
     def call_task(self, f: Callable[..., object], *row: object) -> object:
         """Call `f`. If it returns a coroutine, return one that is watched, too."""
         value = f(*row)
@@ -189,28 +194,18 @@ def _install_hook() -> None:
     sys.addaudithook(hook)
 
 
-def _is_of_service(error: BaseException | None) -> bool:
+def _is_of_service(error: BaseException) -> bool:
     """Return whether an error, or one that it was raised for, may go away by itself."""
-    seen: list[BaseException] = []
-    while error is not None and error not in seen:
-        if isinstance(error, FileNotFoundError | FileExistsError):
+    for each in chain_of(error):
+        if isinstance(each, FileNotFoundError | FileExistsError):
             return False
-        home = str(type(error).__module__)
+        home = str(type(each).__module__)
         is_of_package = not (home.partition(".")[0] in sys.stdlib_module_names or is_own(home))
-        if isinstance(error, OSError) or home == "http.client":
+        if isinstance(each, OSError) or home == "http.client":
             return True
-        if is_of_package and not isinstance(error, ValueError):
+        if is_of_package and not isinstance(each, ValueError):
             return True
-        seen.append(error)
-        error = error.__context__
     return False
-
-
-def _with_inner(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for each in code.co_consts:
-        if isinstance(each, CodeType):
-            yield from _with_inner(each)
 
 
 def _has_except(code: CodeType) -> bool:

@@ -17,7 +17,7 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
 from parallelz.errors import is_parallelz_error
-from parallelz.parallel_map.map_errors import add_note
+from parallelz.parallel_map.map_errors import add_note, chain_of
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -28,7 +28,7 @@ WAKE_S = 0.1  # on Windows, Ctrl-C does not interrupt a wait
 
 OTHER_LOOP_NOTE = (
     "A client or lock belongs to the event loop in which it was first used, and maps have their"
-    " own. Create it anew before the map, and do not await it elsewhere. Create a session of"
+    " own. Create a new one before the map, and do not await it elsewhere. Create a session of"
     " aiohttp inside the function."
 )
 _OF_OTHER_LOOP = re.compile(
@@ -53,6 +53,7 @@ class LoopThread(threading.Thread):
                 self._loop.run_forever()
 
 
+# `file_events` knows by the names `call_task` and `await_task` where a task begins.
 def call_task(f: Callable[..., object], *row: object) -> object:
     """Call `f`, and await what it returns if that is a coroutine, in the present context."""
     value = f(*row)
@@ -103,14 +104,10 @@ def _loop() -> AbstractEventLoop:
     return _loops[key]
 
 
-def _is_of_other_loop(error: BaseException | None) -> bool:
-    seen: list[BaseException] = []
-    while error is not None and error not in seen:  # openai wraps it in an error of its own
-        if isinstance(error, RuntimeError) and _OF_OTHER_LOOP.search(str(error)):
-            return True
-        seen.append(error)
-        error = error.__cause__ or error.__context__
-    return False
+def _is_of_other_loop(error: BaseException) -> bool:
+    # openai wraps it in an error of its own.
+    causes = (each for each in chain_of(error) if isinstance(each, RuntimeError))
+    return any(_OF_OTHER_LOOP.search(str(each)) for each in causes)
 
 
 def stack_for(thread: int) -> traceback.StackSummary:

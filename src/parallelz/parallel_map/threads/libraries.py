@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import pickle
 import random
 import sys
@@ -15,6 +14,7 @@ from typing import Any
 
 from parallelz.engine.isolation.seeding import loaded_torch
 from parallelz.system.output.warn_user import warn_user
+from parallelz.system.python import internals
 from parallelz.system.python.numpy_seed import is_seeded
 from parallelz.system.python.random_seed import watch_random_seed
 from parallelz.warning_categories import CorrectnessWarning
@@ -64,7 +64,7 @@ class WarningFilters:
         self._was_swapped = False
 
     def look(self) -> None:
-        """Notice if a block is open. Without any, a new filter is the program's, and stays."""
+        """Notice if a block is open. If none ever is, an `imap` leaves new filters alone."""
         self._was_swapped |= warnings.filters is not self._before["filters"]
 
     def restore(self, *, is_lazy: bool) -> None:
@@ -78,23 +78,21 @@ class WarningFilters:
         imported = sys.modules.copy().keys() - self._modules
         kept = [each for each in added if _may_be_of_import(each, imported)]
         self._before["filters"][:] = [*kept, *self._filters]
-        with warnings.catch_warnings():  # its end makes Python read the filters anew
-            pass
         vars(warnings).update(self._before)
+        internals.note_changed_filters()
 
     def _has_program_changed_blocks(self) -> bool:
-        """Return whether an `imap` ends in another block of the program than it began in."""
+        """Return whether an `imap` ends in another block of the program than it began in.
+
+        An example is ``results = imap(...)``, and then ``with catch_warnings(): [*results]``.
+        """
         if warnings.filters is self._before["filters"]:
             return False
         has_left = any(each not in warnings.filters for each in self._filters) or (
             isinstance(self._before["_showwarnmsg_impl"], BuiltinMethodType)  # of a record
             and not isinstance(vars(warnings)["_showwarnmsg_impl"], BuiltinMethodType)
         )
-        return has_left or any(
-            isinstance(each, warnings.catch_warnings)
-            or (type(each) is dict and "_entered" in each)
-            for each in gc.get_referrers(self._before["filters"])
-        )
+        return has_left or internals.is_saved_by_block(self._before["filters"])
 
 
 def _may_be_of_import(entry: Any, imported: Collection[str]) -> bool:  # noqa: ANN401

@@ -212,13 +212,12 @@ class _Run:
             began_s = time.monotonic()
             try:
                 number, row = next(self._rows)
+                self._is_input_slow = time.monotonic() - began_s > SLOW_INPUT_S
+                self._add(number, row)
             except StopIteration:
                 self._is_read = True
             except Exception as error:  # noqa: BLE001 - raised after the earlier results
                 self._is_read, self._input_error = True, error
-            else:
-                self._is_input_slow = time.monotonic() - began_s > SLOW_INPUT_S
-                self._add(number, row)
         return self._open_count > 0
 
     def _add(self, number: int, row: Row) -> None:

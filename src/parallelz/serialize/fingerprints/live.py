@@ -58,14 +58,18 @@ class LiveObjects:
         self._clients: weakref.WeakSet[object] = weakref.WeakSet()  # that keys have covered
         self._is_later = False
         self.hidden(os.environ)
-        self.is_secret("api_key", getattr(sys.modules.get("openai"), "api_key", None))
+        for name in LIBRARIES:  # as after ``openai.api_key = ...``
+            variables = getattr(sys.modules.get(name), "__dict__", {})
+            self.is_secret("api_key", variables.get("api_key"))
 
     def is_secret(self, name: object, value: object) -> bool:
         """Return whether a variable, attribute or entry holds a secret; if so, remember it."""
         if type(value) is not str or type(name) is not str or not _SECRET_NAME.search(name):
             return False
         words = value.split()
-        if len(words) > 2:  # more than "Bearer ...", such as the prompt PRIOR_AUTHORIZATION
+        is_short = len(value) < SECRET_LENGTH_MIN and not value.startswith("Bearer")
+        # Such as the prompt PRIOR_AUTHORIZATION, or a record's "prior_authorization": "denied".
+        if len(words) > 2 or (is_short and name.lower().endswith("authorization")):
             return False
         if words and len(words[-1]) >= SECRET_LENGTH_MIN:
             self._secrets.add(words[-1].encode(errors="replace"))

@@ -76,8 +76,9 @@ LIBRARIES = {
         "PoolManager", lambda it: [it.headers], status=("HTTPResponse.__init__", "status")
     ),
 }
-"""By the name of the package. Each may keep connections open from one task to the next."""
+"""By the name of the distribution. Each may keep connections open from one task to the next."""
 
+# OPENAI_BASE_URL, OPENAI_API_BASE, AZURE_OPENAI_ENDPOINT, AWS_ENDPOINT_URL and OLLAMA_HOST
 _ADDRESS_ENDINGS = ("_BASE_URL", "_API_BASE", "_ENDPOINT", "_ENDPOINT_URL", "_HOST")
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import _thread
 import contextlib
 import functools
+import gc
 import importlib
 import os
 import signal
@@ -238,6 +239,15 @@ def base_executable() -> str:
     On Windows, the ``python.exe`` of a virtual environment only launches the real one.
     """
     return getattr(sys, "_base_executable", sys.executable)
+
+
+def is_saved_by_block(filters: object) -> bool:
+    """Return whether a block of `warnings.catch_warnings` will restore this list of filters."""
+    block = _module("warnings").catch_warnings
+    return any(
+        isinstance(each, block) or (type(each) is dict and "_entered" in each)
+        for each in gc.get_referrers(filters)
+    )
 
 
 def note_changed_filters() -> None:

@@ -329,6 +329,11 @@ async def outside(x):
     asyncio.run(main())
 
 
+WITHOUT_A_HANDLER = """
+def ask(x):
+    response = library.get(f"{url}/{x}")
+    return response.json()["text"] if response.status_code == 200 else None
+"""
 CHECKING_THE_STATUS = """
 def ask(x):
     for _ in range(2):
@@ -344,9 +349,14 @@ def ask(x):
 
 @pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 @pytest.mark.parametrize("package", ["httpx", "requests"])
-def test_the_status_of_the_last_response_shows_a_placeholder(service, cached_map, package):
+@pytest.mark.parametrize(
+    "source", [CHECKING_THE_STATUS, WITHOUT_A_HANDLER], ids=["except", "if"]
+)
+def test_the_status_of_the_last_response_shows_a_placeholder(
+    service, cached_map, package, source
+):
     library, service.credit = pytest.importorskip(package), 0
-    ask = defined(CHECKING_THE_STATUS, library=library, url=service.url)["ask"]
+    ask = defined(source, library=library, url=service.url)["ask"]
     with pytest.warns(PerformanceWarning, match="has received the status 503"):
         assert cached_map(ask, "a") == [None]
     service.after_answer = lambda: setattr(service, "credit", 1)
