@@ -14,6 +14,7 @@ tasks, because a task leaves it at a different time:
 
 from __future__ import annotations
 
+import io
 import math
 import operator
 import time
@@ -86,6 +87,8 @@ Chunk = tuple[tuple[object, ...], ...]
 
 Show = Callable[[Submission, int], object]
 """Shows the output of the task with this index."""
+
+_FILES = (io.TextIOWrapper, io.BufferedReader)  # whose lines cannot change once they are read
 
 
 class Group:
@@ -183,7 +186,8 @@ class Feed:
         count = known_count(columns)  # another map's items come one by one anyway
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         # A single item is pickled before the next one is read.
-        divide = _chunks_of if size == 1 or are_passive(columns) else _chunks_as_read
+        is_steady = size == 1 or are_passive([k for k in columns if type(k) not in _FILES])
+        divide = _chunks_of if is_steady else _chunks_as_read
         rows = zip(*columns, *indices, strict=False)
         self._lists = growing_in(rows) if may_grow else []
         self._divide: Callable[[int], Iterator[Chunk]]
@@ -244,9 +248,10 @@ class Feed:
     def _call_for(self, chunk: Chunk) -> Call:
         call: Call = (self._kind, chunk[0], {})
         if len(chunk) > 1:
-            call = chunk_call(
-                self._kind, tuple(zip(*chunk, strict=True)), self.return_exceptions
-            )
+            # `zip(*chunk)` would create an iterator for each item.
+            getters = map(operator.itemgetter, range(len(chunk[0])))
+            columns = tuple(tuple(map(each, chunk)) for each in getters)
+            call = chunk_call(self._kind, columns, self.return_exceptions)
         return call if self._streams is None else self._streams.seeded_by_last(call)
 
 
@@ -645,19 +650,19 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
 
     If the input raises an error, first yield the items that were read before it.
     """
-    chunk: list[tuple[object, ...]] = []
-    try:
-        for item in items:
-            chunk.append(item)
-            if len(chunk) == size:
+    items = iter(items)
+    while True:
+        chunk: list[tuple[object, ...]] = []
+        try:
+            chunk += islice(items, size)
+        except Exception:
+            if chunk:
                 yield tuple(chunk)
-                chunk = []
-    except Exception:
+            raise
         if chunk:
             yield tuple(chunk)
-        raise
-    if chunk:
-        yield tuple(chunk)
+        if len(chunk) < size:
+            return
 
 
 def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
