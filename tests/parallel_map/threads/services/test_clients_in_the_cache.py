@@ -331,8 +331,10 @@ async def outside(x):
 
 WITHOUT_A_HANDLER = """
 def ask(x):
-    response = library.get(f"{url}/{x}")
-    return response.json()["text"] if response.status_code == 200 else None
+    for _ in range(2):
+        response = library.get(f"{url}/{x}")
+        if response.status_code == 200:
+            return response.json()["text"]
 """
 CHECKING_THE_STATUS = """
 def ask(x):
