@@ -19,7 +19,7 @@ from types import FrameType
 from parallelz.system.imports.places import instance_dict_of
 from parallelz.system.imports.snapshots import own_names
 
-FULL_COUNT_MAX = 100
+FULL_COUNT_MAX = 32
 INDIRECT_COUNT_MAX = 32  # of the modules that count because another one names them
 
 _LOOK_UPS = ({b"sys", b"modules"}, {b"import_module"}, {b"__import__"}, {b"__subclasses__"})

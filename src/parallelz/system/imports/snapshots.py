@@ -324,8 +324,6 @@ class Snapshot:
         The changes that other modules had when this import began. After ``config.N = 5; import
         model``, a worker must also have ``N = 5`` while it imports `model`. None: they are
         unknown, because the module was imported before parallelz.
-    functions
-        The nodes of the user's functions.
     holders
         The nodes of the other objects whose attributes and items are compared one by one.
     opaque
@@ -341,7 +339,10 @@ class Snapshot:
         self.before = before
         self.set_by_imports: dict[tuple[int, places.Place], Any] = {}
         self.set_by_package: dict[tuple[int, places.Place], Any] = {}
-        self.functions: list[Node] = []
+        self._functions: list[Node] = []
+        # Most objects are functions that hold only constants. Their nodes are made on demand.
+        self._deferred: dict[FunctionType, tuple[Node, Path, object]] = {}  # with the defaults
+        self._made: list[Node] = []
         self.holders: list[Node] = []
         self.opaque: list[Node] = []
         self._unread: list[Node] = []  # the opaque ones that need a checksum
@@ -350,6 +351,24 @@ class Snapshot:
         self.dicts = [node for node in self.holders if ITEM in node.tables]
         self._loosen(links)
         self._prepare_views()
+
+    @property
+    def functions(self) -> list[Node]:
+        """The nodes of the user's functions."""
+        self.make_deferred_nodes()
+        return self._functions + self._made
+
+    def make_deferred_nodes(self) -> None:
+        """Make the missing nodes of functions, as they were at the end of the import."""
+        if not (deferred := self._deferred):
+            return
+        made = []
+        for function, (parent, path, defaults) in deferred.items():
+            node = Node(self, parent, path, function)
+            fields = {"__defaults__": defaults, "__kwdefaults__": None, "__closure__": None}
+            node.tables = {ATTRIBUTE: {}, FIELD: fields}
+            made.append(nodes.setdefault(node.id, node))  # another thread may be here, too
+        self._made, self._deferred = made, {}
 
     def _add_nodes(self, name: str, module: ModuleType) -> list[Link]:
         """Record each of the user's objects that can be reached from a newly imported module.
@@ -364,11 +383,14 @@ class Snapshot:
                 continue
             node = nodes[id(value)] = Node(self, parent, path, value)
             is_variable = len(path) <= 2
-            is_too_far = len(links) > NODES_MAX and not is_variable and not callable(value)
+            count = len(links) + len(self._deferred)
+            is_too_far = count > NODES_MAX and not is_variable and not callable(value)
             is_too_deep = len(path) > DEPTH_MAX and not issubclass(type(value), _CODE)
             self._add(node, is_beyond_limits=is_too_far or is_too_deep)
             for child_path, child in _children_of(node):
-                if child is not module:
+                if type(child) is FunctionType and _may_be_deferred(child, module):
+                    self._deferred.setdefault(child, (node, child_path, child.__defaults__))
+                elif child is not module:
                     links.append((node, child_path, child))
         return links
 
@@ -424,7 +446,7 @@ class Snapshot:
             else:
                 table = value if kind is dict else vars(value)
                 self._views += table, table.values()
-        self._code = [each.value for each in self.functions]
+        self._code = [*(each.value for each in self._functions), *self._deferred]
         self._lengths = [*map(len, self._views)]
         self._viewed = [*chain.from_iterable(self._views)]
         self._defaults = [*chain.from_iterable(map(_DEFAULTS, self._code))]
@@ -436,7 +458,7 @@ class Snapshot:
         value, kind = node.value, type(node.value)
         if kind is FunctionType and value.__globals__.get("__name__") in own_names:
             node.tables = places.tables_of(value)
-            self.functions.append(node)
+            self._functions.append(node)
         elif kind in (classmethod, staticmethod, property):
             node.tables = {FIELD: places.tables_of(value)[FIELD]}
             self.opaque.append(node)
@@ -462,7 +484,8 @@ class Snapshot:
         if is_quick:
             return found
         if all(map(is_, chain.from_iterable(map(_DEFAULTS, self._code)), self._defaults)):
-            return [*found, *compress(self.functions, map(vars, self._code))]
+            functions = self.functions if any(map(vars, self._code)) else []
+            return [*found, *compress(functions, map(vars, self._code))]
         return found + self.functions
 
     def discard(self) -> None:
@@ -478,6 +501,10 @@ class Snapshot:
 
 def node_of(value: object) -> Node | None:
     """Return the record of an object's state at the end of its module's import, or None."""
+    if type(value) is FunctionType:
+        spec = value.__globals__.get("__spec__")
+        if type(snapshot := getattr(spec, "parallelz_snapshot", None)) is Snapshot:
+            snapshot.make_deferred_nodes()
     node = nodes.get(id(value))
     return node if node and node.value is value else None
 
@@ -610,6 +637,19 @@ def _belongs_to_user(path: Path, value: Any) -> bool:  # noqa: ANN401 - any obje
     ):
         return False
     return len(path) > 2 or not is_of_library(path[1][1], value)
+
+
+def _may_be_deferred(function: FunctionType, module: ModuleType) -> bool:
+    """Return whether a function of this module holds only constants, and has no node yet."""
+    return (
+        function.__globals__ is module.__dict__
+        and function.__module__ in own_names
+        and function.__module__ == module.__dict__.get("__name__")
+        and function.__kwdefaults__ is None
+        and not (function.__closure__ or function.__dict__)
+        and ATOMS.issuperset(map(type, function.__defaults__ or ()))
+        and nodes.get(id(function)) is None  # after a circular import
+    )
 
 
 def _children_of(node: Node) -> list[tuple[Path, object]]:
