@@ -51,8 +51,13 @@ PARTS = {
         sys.stderr = codecs.getwriter("utf-8")(sys.stderr.detach())
         console = logging.Logger("console")
         console.addHandler(logging.StreamHandler())
+        def report(k):
+            console.error("console note %d", k)
+        if KIND == "new":  # a logger is sent as its name, without its handlers
+            def report(k):
+                print(f"console note {k}", file=sys.stderr)
         """,
-        "console.error('console note %d', k)",
+        "report(k)",
     ),
     "lock": (
         """
@@ -68,7 +73,7 @@ PARTS = {
         "say_alone(k)",
     ),
     "name of a stream": (
-        "out = sys.__stdout__",
+        "out = None if KIND == 'new' else sys.__stdout__  # a stream cannot be sent",
         "KIND == 'new' or out.name == '<stdout>'",
     ),
     "rotating log": (
@@ -258,9 +263,9 @@ for program in [plain, printing, warning, failing, crashing, interrupted, nested
     results[program.__name__] = program()
 with open("results.json", "w") as file:
     json.dump(results, file)
+for stream in (sys.__stdout__, getattr(sys.stdout, "copy", sys.stdout)):
+    stream.flush()
 if KIND in ("bare", "cluster"):
-    for stream in (sys.__stdout__, getattr(sys.stdout, "copy", sys.stdout)):
-        stream.flush()
     terminated()
 """
 
