@@ -45,8 +45,10 @@ def test_dag_of_waits_holds_the_order(tmp_path: Path) -> None:
 
 
 def test_resumed_requests_pay_for_no_answer_twice() -> None:
-    rows = rows_of(run_example("resumed_requests", "--questions", 100), "run")
-    assert texts(rows, -1) == ["70", "30", "0", "100"]
+    words = command("resumed_requests", "--questions", 100)
+    ended = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S, check=True)
+    assert texts(rows_of(ended.stdout, "run"), -1) == ["70", "30", "0", "100"]
+    assert "Found 70 of 100 results of ask" in ended.stderr
 
 
 def test_pi_digits_are_right(tmp_path: Path) -> None:

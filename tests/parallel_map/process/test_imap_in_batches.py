@@ -125,6 +125,7 @@ def test_a_loop_may_leave_in_the_last_chunk():
 
 
 @needs_forks
+@pytest.mark.forks
 def test_files_are_flushed_once_for_each_chunk_and_before_later_tasks(tmp_path, monkeypatch):
     def is_written(k):
         return k < 900 or f"{k - 900}\n" in (tmp_path / "done.txt").read_text()
@@ -140,6 +141,7 @@ def test_files_are_flushed_once_for_each_chunk_and_before_later_tasks(tmp_path, 
 
 
 @needs_forks
+@pytest.mark.forks
 def test_lines_stay_whole_if_both_the_loop_and_its_tasks_write_them(tmp_path):
     with (path := tmp_path / "log.txt").open("a") as log:
         for _ in quiet_imap(lambda _: print("task", file=log), range(60), chunksize=20, n=1):

@@ -41,6 +41,7 @@ from parallelz.serialize.fingerprints.uses import (
 from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.files import imports_in, is_own_file
 from parallelz.system.files.paths import is_anchored
+from parallelz.system.processes.own_signals import call_in_children
 from parallelz.system.python.after_import import call_after_import
 from parallelz.system.python.internals import behind_import_module
 
@@ -334,8 +335,7 @@ def _renew_lock() -> None:
     _lock = threading.Lock()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_lock)
+call_in_children(_renew_lock)
 
 
 def _records() -> list[Files]:
