@@ -126,7 +126,8 @@ def test_a_kill_for_memory_says_so(tmp_path, monkeypatch):
     others = len(program.children())
 
     def grow(number):
-        wait_until(lambda: len(program.children()) == others + 2)  # the guard has started
+        # The drain and this worker come before the guard.
+        wait_until(lambda: len(program.children()) == others + 3)
         (tmp_path / "kill").touch()
         os.write(2, b"allocating\n")
         os.kill(os.getpid(), signal.SIGKILL)
