@@ -1,6 +1,7 @@
 """``cache=`` on threads, with clients from the standard library. `services/` has the others."""
 
 import errno
+import gc
 import itertools
 import os
 import sys
@@ -99,14 +100,15 @@ def test_imap_mentions_its_hits_at_the_first(script, cached_map, cached_imap, ca
 
 
 def test_imap_keeps_nothing_but_a_key_for_each_item(cached_imap):
-    padded = defined("def padded(x): return 'x' * 1000")["padded"]
+    padded = defined("def padded(x): return str(x).zfill(10_000)")["padded"]
     results = cached_imap(padded, itertools.count(), n=1)
     next(results)
     tracemalloc.start()
     try:
         for _ in range(500):
             next(results)
-        assert tracemalloc.get_traced_memory()[0] < 500 * 500
+        gc.collect()  # which free-threaded Python does seldom
+        assert tracemalloc.get_traced_memory()[0] < 500 * 2000
     finally:
         tracemalloc.stop()
         results.close()
