@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -43,3 +45,15 @@ def test_a_handler_may_wait_for_a_thread_that_writes(monkeypatch, is_same_stream
         os.close(reader)
         signal.signal(signal.SIGUSR1, usual)
     assert was_written == [True]
+
+
+@pytest.mark.process
+def test_a_mock_of_popen_does_not_see_the_drain():
+    program = """
+from unittest import mock
+import parallelz
+with mock.patch("subprocess.Popen") as popen:
+    assert parallelz.map(abs, [-1, -2], n=2) == [1, 2]
+popen.assert_not_called()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

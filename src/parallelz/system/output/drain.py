@@ -28,6 +28,13 @@ trap 'trap "" $signals; drain "$@" & exit' $signals
 drain "$@"
 """
 
+# This module is imported by the first map, when a user's test may have replaced `Popen`.
+_RealPopen: type = next(
+    each
+    for each in object.__subclasses__()
+    if each.__name__ == "Popen" and each.__module__ == "subprocess"
+)
+
 
 class Drain:
     """A shell that waits until this process dies, and then drops what is written to pipes.
@@ -41,7 +48,7 @@ class Drain:
         self._its_end, self._end = map(PrivateFile, os.pipe())
         fds = [self._its_end.fd, *readers]
         with contextlib.suppress(OSError):  # no shell, or too many processes
-            self._shell = Popen(
+            self._shell = _RealPopen(
                 ["/bin/sh", "-c", _SCRIPT, "sh", *map(str, fds)],
                 stdin=DEVNULL,
                 stdout=DEVNULL,
