@@ -9,6 +9,7 @@ import contextlib
 import sys
 from collections.abc import Callable
 from functools import partial
+from traceback import walk_stack
 from typing import Any, cast
 
 from parallelz.client.results.explained import is_explained, shortened
@@ -43,6 +44,9 @@ def give_hints(kind: type[BaseException] | None = None) -> None:
 
 def expect_error(error: BaseException) -> None:
     """Install the hooks if they would shorten an error that is being raised."""
+    callers = (frame.f_code.co_qualname for frame, _ in walk_stack(sys._getframe()))
+    if "InteractiveInterpreter.runcode" in callers:
+        return  # with a hook, a console in a window would show the error on stderr instead
     if isinstance(error, ParallelzError | KeyboardInterrupt) or is_explained(error):
         give_hints(type(error))
 

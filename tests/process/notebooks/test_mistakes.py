@@ -196,14 +196,16 @@ def test_a_replaced_showtraceback_is_called_as_ipython_calls_it(run: Run) -> Non
         run("del get_ipython().showtraceback")
 
 
-def test_a_console_shows_later_errors_itself(tmp_path: Path) -> None:
+def test_a_console_shows_errors_itself(tmp_path: Path) -> None:
     code = """
 import code
 console = code.InteractiveConsole(globals())
-console.write = lambda text: None
+window = []
+console.write = window.append
 console.push("parallelz.map(abs, [1], n_jobs=2)")
-console.push("1 / 0")
+console.push("parallelz.map(lambda x: 1 / x, [0], context='threads')")
+raise SystemExit(f"in the window: {len(window)} errors")
 """
     shown = output_of(tmp_path, code)
-    assert "Did you mean n?" in shown
-    assert "ZeroDivisionError" not in shown
+    assert "in the window: 2 errors" in shown
+    assert "Traceback" not in shown
