@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from parallelz import Client, Cluster, ClusterError, ClusterWarning
+from parallelz import Client, Cluster, ClusterError, ClusterWarning, EngineError
 from parallelz.client import all_engines
 
 pytestmark = pytest.mark.process
@@ -80,14 +81,28 @@ def test_an_engine_that_has_ended_is_not_awaited(
 ) -> None:
     monkeypatch.setattr(all_engines, "GRACE_S", 10 * TIMEOUT_S)
     gate.touch()
-    rc = start(engine_timeout=10 * TIMEOUT_S)
+    rc = start(engine_timeout=10 * TIMEOUT_S, restart=False)
     rc.wait_for_engines(timeout=TIMEOUT_S)
-    rc.shutdown([1], block=True)
+    with pytest.raises(EngineError):
+        rc[1].apply_sync(os._exit, 1)
     with (
         rc.cluster.connect_client_sync() as later,
         pytest.warns(ClusterWarning, match="only 1 of 2 engines.*nothing replaces them"),
     ):
         later.wait_for_engines(timeout=TIMEOUT_S)
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("end", [Client.shutdown, Client.drain])
+def test_an_engine_that_was_told_to_end_is_not_missed(start: Start, gate: Path, end) -> None:
+    gate.touch()
+    rc = start(engine_timeout=10 * TIMEOUT_S)
+    rc.wait_for_engines(timeout=TIMEOUT_S)
+    end(rc, [1])
+    assert rc.connection.wait(lambda: len(rc.connection.ledger.engines) == 1, TIMEOUT_S)
+    with rc.cluster.connect_client_sync() as later:
+        later.wait_for_engines(timeout=TIMEOUT_S)
+        assert later.ids == [0]
 
 
 def test_a_set_that_fails_is_explained(start: Start, gate: Path) -> None:

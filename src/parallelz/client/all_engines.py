@@ -72,8 +72,10 @@ def _check_hope(
     if outlook.shortfall and waited_s > GRACE_S:
         raise _NoMore(outlook.shortfall)
     status = connection.answer_to(lambda number: AskQueues(number, []), QueueStatus)
-    if len(connection.ledger.engines) + status.ended_count >= outlook.running_count:
-        ended = "the others have ended, and nothing replaces them"
+    missing_count = outlook.running_count - len(connection.ledger.engines)
+    if missing_count <= status.ended_count:
+        is_intended = missing_count <= status.retired_count
+        ended = "" if is_intended else "the others have ended, and nothing replaces them"
         raise _NoMore(outlook.shortfall or outlook.failures or ended)
     if waited_s > limit_s:
         raise _NoMore(

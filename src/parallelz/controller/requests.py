@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -165,6 +165,8 @@ class Requests:
     ) -> None:
         match message:
             case AbortTasks() | CancelTasks() | DrainEngines():
+                if isinstance(message, DrainEngines):
+                    self._note_retired(message.engine_ids)
                 self._tasks.handle(message, session.id, now_s)
                 self._recording.unsaved.hold(session.control)
                 session.control.put(Reply(message.request_id))
@@ -247,8 +249,18 @@ class Requests:
     def _queues(self, message: AskQueues) -> bytes:
         status = queue_status(self._scheduler, message.engine_ids, verbose=message.verbose)
         supervisors = self._sessions.of_role("supervisor")
-        count = sum(k.ended_count for k in supervisors if k.control.routing_id is not None)
-        return msgspec.msgpack.encode(structs.replace(status, ended_count=count))
+        connected = [each for each in supervisors if each.control.routing_id is not None]
+        status = structs.replace(
+            status,
+            ended_count=sum(k.ended_count for k in connected),
+            retired_count=sum(min(len(k.retired_children), k.ended_count) for k in connected),
+        )
+        return msgspec.msgpack.encode(status)
+
+    def _note_retired(self, engine_ids: Iterable[EngineId]) -> None:
+        for engine in filter(None, map(self._sessions.by_engine.get, engine_ids)):
+            if (supervisor := self._sessions.supervisor_of(engine)) is not None:
+                supervisor.retired_children.add(engine.id)
 
     def _shut_down(
         self, session: Session, message: ShutdownEngines, now_s: float, until_s: float
@@ -263,6 +275,7 @@ class Requests:
         if message.hub or not message.restart:
             self.hub_is_to_stop = self.hub_is_to_stop or message.hub
             self._send_to_engines(engine_ids, StopEngine(reason))
+            self._note_retired(engine_ids)
             alone = []
         supervised = [e for e in alone if self._sessions.by_engine[e].is_supervised]
         if supervised and now_s < until_s:

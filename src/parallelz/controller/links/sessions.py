@@ -143,6 +143,7 @@ class Session:
         self.dead_children: set[SessionId] = set()  # those that it has reported as dead
         self.successors_count = 0  # engines that this supervisor will start
         self.children_count_max = 0  # the most engines that it has had
+        self.retired_children: set[SessionId] = set()  # that a client has shut down or drained
         self.starting: list[SessionId] = []  # children that no controller had heard of
         # Definitions that this client has sent.
         self.known: KnownDefinitions[Definition] = KnownDefinitions()
