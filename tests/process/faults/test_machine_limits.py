@@ -34,3 +34,17 @@ def test_more_large_arguments_and_results_than_a_hard_limit_of_open_files(tmp_pa
     command = [sys.executable, "-c", PROGRAM, str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.posix(reason="it uses the module resource")
+def test_a_map_says_that_its_controller_lacks_files_for_all_workers():
+    program = """
+import resource
+import parallelz
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+parallelz.map(abs, range(100), n=14)
+"""
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+    assert "will not come: the controller may open only 128 files" in done.stderr
+    assert "ulimit -Hn" in done.stderr

@@ -38,6 +38,7 @@ from parallelz.launch.launcher import (
 from parallelz.options.option import as_flags, as_variables
 from parallelz.system.backoff import Backoff
 from parallelz.system.files import open_fd
+from parallelz.system.files.descriptors import LIMIT_ADVICE
 from parallelz.system.machine.cores import usable_core_count
 from parallelz.system.output.log_tee import LOG_LINES_SHOWN
 from parallelz.system.processes import children
@@ -341,6 +342,11 @@ class LocalEngines(EngineSet, LocalProcess):
         self._open(self._command(str(self.log.with_suffix(""))), heading=heading)
         facts.engine_sets[self._set_id] = self.to_facts()
         return True
+
+    def shortfall(self) -> str:
+        """Return the controller's refusal if it lacks open files for some engines, or ""."""
+        refusals = (line for line in self._output().splitlines() if LIMIT_ADVICE in line)
+        return next(refusals, "").rpartition(": ")[2]
 
     def _output(self) -> str:
         """Return this set's log since its last restart, or "" if the log cannot be read.
