@@ -11,7 +11,7 @@ import pytest
 
 import parallelz
 from parallelz.client.maps import imap
-from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
+from parallelz.client.maps.spare_items import is_fixed, spare_count
 from parallelz.parallel_map import slow_maps
 from parallelz.system.unsharing.files import OpenFiles
 
@@ -69,7 +69,17 @@ def test_pipes_compressed_files_and_generators_have_no_spare_items(numbers, tmp_
     assert spare_count([enumerate(numbers)], 0) > 500
     assert int(next(numbers)) == 0
     assert spare_count([zip(*[iter(range(10))] * 2, strict=True)], 0) == 5
-    assert not is_quick_to_read(enumerate(map(abs, [1])))
+    assert not is_fixed(enumerate(map(abs, [1])))
+
+
+@pytest.mark.usefixtures("quick_tasks")
+@pytest.mark.parametrize("pairs_of", [enumerate, lambda rows: zip(itertools.count(), rows)])
+def test_tasks_see_an_edit_of_an_item_beyond_four_for_each_worker(pairs_of):
+    rows = [[0] for _ in range(900)]
+    for k, depth in quiet_imap(lambda pair: (pair[0], pair[1][0]), pairs_of(rows)):
+        assert depth == k // 20
+        if k + 20 < len(rows):
+            rows[k + 20][0] = depth + 1
 
 
 @pytest.mark.usefixtures("quick_tasks")
@@ -101,7 +111,7 @@ def test_a_loop_that_feeds_its_file_gets_all_lines(numbers):
 def test_an_error_comes_at_its_item(chunksize, bad, error):
     found = []
     with pytest.raises(error):
-        found += quiet_imap(int, iter([*range(640), bad, *range(99)]), chunksize=chunksize)
+        found += quiet_imap(int, [*range(640), bad, *range(99)], chunksize=chunksize)
     assert found == [*range(640)]
 
 

@@ -32,7 +32,6 @@ from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.passing import passed
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.maps.spare_items import is_quick_to_read
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
@@ -44,6 +43,7 @@ from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.fingerprints.agreement import report_in
 from parallelz.serialize.fingerprints.calls import Context
 from parallelz.serialize.functions.definitions import observed
+from parallelz.serialize.lazy_input.growing import growing_in
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import BOUND, Call
@@ -235,7 +235,9 @@ class CachedCalls:
             return self._place(call)[0]
 
         # The keys need values, so `chain` hides the results of other maps.
-        columns = [k if is_quick_to_read(k) else itertools.chain(k) for k in sequences]
+        columns = [
+            k if are_in_memory([k]) or growing_in(k) else itertools.chain(k) for k in sequences
+        ]
         feed = Feed(
             self._connection.ledger,
             submit,

@@ -31,7 +31,7 @@ from parallelz.client.maps.partition import (
     numbering_items,
 )
 from parallelz.client.maps.seeds import Streams
-from parallelz.client.maps.spare_items import is_quick_to_read, spare_count
+from parallelz.client.maps.spare_items import is_fixed, spare_count
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, notes_on
 from parallelz.client.results.held import (
@@ -413,13 +413,13 @@ class LazyMapIterator(ResultIterator):
             backlog.add(number, (group.submission, place))
 
     def _send_together(self, sequences: Sequence[Iterable[object]]) -> None:
-        """Time the tasks, and submit quick ones together also for files and plain iterators.
+        """Time the tasks, and submit quick ones together also for files and counters.
 
         The window grows only over the spare items of the map's `sequences`, so a generator
         keeps its small one.
         """
         self._is_timed = True
-        if self._feed is not None and all(map(is_quick_to_read, sequences)):
+        if self._feed is not None and (self._may_group or all(map(is_fixed, sequences))):
             self._may_group = self._feed.may_group = True
             self._spare_count = partial(spare_count, sequences)
 

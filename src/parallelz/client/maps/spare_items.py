@@ -15,7 +15,6 @@ from typing import Any
 
 from parallelz.client.maps.arguments import length_of
 from parallelz.serialize.lazy_input.growing import parts_of
-from parallelz.serialize.lazy_input.passive import are_in_memory, is_passive
 from parallelz.system.files.lines_ahead import count_lines_ahead
 
 _FILES = (io.TextIOWrapper, io.BufferedReader)
@@ -27,6 +26,7 @@ _NEVER_FED = (
     itertools.combinations,
     itertools.combinations_with_replacement,
 )
+_RANGES = (range, type(iter(range(0))))
 
 
 def spare_count(sequences: Sequence[Iterable[object]], read_count: int) -> int:
@@ -38,18 +38,20 @@ def spare_count(sequences: Sequence[Iterable[object]], read_count: int) -> int:
     return min(_left_in(each, read_count) for each in sequences)
 
 
-def is_quick_to_read(source: Any) -> bool:  # noqa: ANN401 - any iterable
-    """Return whether reading the spare items of an input neither waits nor changes any."""
+def is_fixed(source: Any) -> bool:  # noqa: ANN401 - any iterable
+    """Return whether an input's spare items are at hand, and the loop cannot replace them.
+
+    A loop over the results for ``enumerate(rows)`` may edit a later row.
+    """
     if parts := parts_of(source):
-        return all(map(is_quick_to_read, parts))
-    is_built_in = type(source).__module__ in ("builtins", "itertools") and is_passive(source)
-    return is_built_in or type(source) in _FILES or are_in_memory([source])
+        return all(map(is_fixed, parts))
+    return type(source) in (*_FILES, *_NEVER_FED, *_RANGES)
 
 
 def _left_in(source: Any, read_count: int) -> int:  # noqa: ANN401 - any iterable
     if (length := length_of(source)) is not None:
         return length - read_count
-    if parts := parts_of(source):
+    if (parts := parts_of(source)) and is_fixed(source):
         return spare_count(parts, read_count) // len(parts)  # as in ``zip(lines, lines)``
     if type(source) in _FILES:
         return count_lines_ahead(source)
