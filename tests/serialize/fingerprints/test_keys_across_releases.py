@@ -10,6 +10,7 @@ from parallelz.serialize.fingerprints import functions
 from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.surplus import may_be_same
+from parallelz.serialize.fingerprints.values import ValueHasher
 from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.reducers import arrays
 
@@ -60,3 +61,13 @@ def test_a_stored_function_may_only_have_more_versions_if_parallelz_has_brought_
     assert not may_be_same(with_ours, {"the code of f": b"2"})
     assert not may_be_same(with_ours | {"the version of numba": b"1"}, now)
     assert not may_be_same(now | {"the version of tqdm": b"1"}, now)
+
+
+def test_a_row_of_a_structured_array_keeps_the_digest_of_numpys_own_pickle():
+    row = np.ones(1, "i4,f8")[0]
+
+    class AsPickled:
+        def __reduce__(self):
+            return row.__reduce__()
+
+    assert ValueHasher(str).digest(row, "") == ValueHasher(str).digest(AsPickled(), "")

@@ -149,3 +149,16 @@ def test_a_bare_array_is_found_at_any_depth_and_a_cycle_ends_the_search():
     assert not has_bare_array([fixed, [fixed]], is_writable=True)
     assert has_bare_array([fixed, [np.zeros(2)]], is_writable=True)
     assert has_bare_array([np.zeros(2), [fixed]], is_writable=False)
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("kind", [np.ndarray, np.recarray])
+@pytest.mark.parametrize("name_type", ["U4", object])
+def test_a_row_of_a_structured_array_takes_assignments(size, kind, name_type):
+    fields = [("name", name_type), ("mass", ">f8"), ("flux", float, size)]
+    star = np.array([("Vega", 2.1, 1.0)], fields).view(kind)[0]
+    for row in travel(star), travel([star, np.ones(3)])[0]:
+        assert (type(row), row.dtype) == (type(star), star.dtype)
+        row["mass"] = row["flux"][0] = 0
+        assert (row["name"], row["mass"], row["flux"].sum()) == ("Vega", 0, size - 1)
+    assert star["mass"] == 2.1

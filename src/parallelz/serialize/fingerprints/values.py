@@ -36,7 +36,7 @@ from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
-from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.arrays import array_type, reduce_row
 from parallelz.serialize.reducers.mapped_arrays import by_file
 from parallelz.serialize.reducers.native import NATIVE_REDUCERS
 from parallelz.serialize.reducers.paths import reduce_path
@@ -142,11 +142,11 @@ class ValueHasher:
         tensor = imported_class("torch", "Tensor")
         return {
             **cloudpickle.Pickler.dispatch_table,
-            # Stored keys have what differs between systems as pickle reduces it.
+            # Stored keys have rows, and what differs between systems, as pickle reduces them.
             **{
                 k: each
                 for k, each in reducers(is_bare=False).items()
-                if each not in (*NATIVE_REDUCERS, reduce_path)
+                if each not in (*NATIVE_REDUCERS, reduce_path, reduce_row)
             },
             **({} if tensor is None else {tensor: reduce_tensor}),  # also in shared memory
             **dict.fromkeys(unsendable.kinds, unsendable.reduce_unsendable),

@@ -116,6 +116,16 @@ def _make_records(array: Array, dtype: Array) -> Array:
     return array.view(dtype, numpy.recarray)
 
 
+def reduce_row(row: Array) -> object:
+    """Return a reduce value that makes a row of a structured array arrive as a view again.
+
+    After numpy's own pickle, a row silently ignores an assignment such as ``row["mass"] = 0``.
+    """
+    if row.dtype.hasobject or not row.dtype.names:  # with objects, numpy makes a view itself
+        return row.__reduce__()
+    return (operator.getitem, (row.__array__().copy(), ()))
+
+
 def reduce_masked(masked: Array) -> tuple[object, ...]:
     """Return a reduce value that pickles a masked array as its data and its mask.
 

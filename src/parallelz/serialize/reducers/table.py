@@ -31,6 +31,7 @@ from parallelz.serialize.reducers.arrays import (
     reduce_inner_array,
     reduce_masked,
     reduce_records,
+    reduce_row,
 )
 from parallelz.serialize.reducers.decorated import reduce_compiled
 from parallelz.serialize.reducers.files import reduce_mapped, reduce_open_file
@@ -67,6 +68,8 @@ _OF_LIBRARIES: dict[tuple[str, str], Reducer] = {
     ("ctypes", "c_ulong"): reduce_long,
     ("numpy.ma", "MaskedArray"): reduce_masked,
     ("numpy", "recarray"): reduce_records,
+    ("numpy", "record"): reduce_row,
+    ("numpy", "void"): reduce_row,
     ("numpy", "memmap"): reduce_mapped,
     ("xarray.backends.file_manager", "CachingFileManager"): reduce_open_file,
     ("multiprocessing.connection", "Connection"): reduce_handle,  # pickle would send a number

@@ -25,6 +25,6 @@ def test_a_write_to_a_record_does_not_reach_the_array_of_the_worker():
 
     def explode(star):
         star["mass"] = 0
-        return stars["mass"].sum()
+        return star["mass"], stars["mass"].sum()
 
-    assert parallelz.map(explode, stars, n=2, progress=False) == [40] * 40
+    assert parallelz.map(explode, stars, n=2, progress=False) == [(0, 40)] * 40
