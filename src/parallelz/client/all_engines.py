@@ -27,7 +27,7 @@ class Outlook(NamedTuple):
 
 
 class _NoMore(Exception):
-    """Ends the wait. Its text says why engines are missing, or is empty if none is."""
+    """Ends the wait. Its text says why engines are missing, or is empty if that is intended."""
 
 
 def wait_for_all(

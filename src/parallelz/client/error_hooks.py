@@ -44,11 +44,19 @@ def give_hints(kind: type[BaseException] | None = None) -> None:
 
 def expect_error(error: BaseException) -> None:
     """Install the hooks if they would shorten an error that is being raised."""
-    callers = (frame.f_code.co_qualname for frame, _ in walk_stack(sys._getframe()))
-    if "InteractiveInterpreter.runcode" in callers:
-        return  # with a hook, a console in a window would show the error on stderr instead
+    if _is_in_embedded_console():
+        return  # with a hook, the error would go to stderr instead of the console's window
     if isinstance(error, ParallelzError | KeyboardInterrupt) or is_explained(error):
         give_hints(type(error))
+
+
+def _is_in_embedded_console() -> bool:
+    """Return whether this runs in a console of the module `code` that has its own `write`."""
+    return any(
+        frame.f_code.co_qualname == "InteractiveInterpreter.runcode"
+        and getattr(frame.f_locals["self"].write, "__module__", None) != "code"
+        for frame, _ in walk_stack(sys._getframe())
+    )
 
 
 def _remove_hooks() -> None:

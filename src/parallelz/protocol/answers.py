@@ -37,7 +37,7 @@ class QueueStatus(msgspec.Struct, frozen=True):
     unassigned: list[TaskId] | int
     actors: dict[EngineId, list[TaskId]] = {}  # of each engine that is not leaving
     ended_count: int = 0  # engines whose supervisors still run, but will not replace them
-    retired_count: int = 0  # of these, those that a client has shut down or drained
+    retired_count: int = 0  # how many of these a client has shut down or drained
 
 
 class StoryLine(msgspec.Struct, frozen=True):

@@ -209,3 +209,14 @@ raise SystemExit(f"in the window: {len(window)} errors")
     shown = output_of(tmp_path, code)
     assert "in the window: 2 errors" in shown
     assert "Traceback" not in shown
+
+
+def test_a_console_on_stderr_gets_short_errors(tmp_path: Path) -> None:
+    """Python's own prompt is such a console, since 3.13."""
+    code = """
+import code
+code.InteractiveConsole(globals()).push("parallelz.map(abs, [1], n_jobs=2)")
+"""
+    shown = output_of(tmp_path, code)
+    assert "Did you mean n?" in shown
+    assert not has_our_source(shown)

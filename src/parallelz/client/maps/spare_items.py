@@ -39,9 +39,9 @@ def spare_count(sequences: Sequence[Iterable[object]], read_count: int) -> int:
 
 
 def is_fixed(source: Any) -> bool:  # noqa: ANN401 - any iterable
-    """Return whether an input's spare items are at hand, and the loop cannot replace them.
+    """Return whether an input reads only files, ranges, counters or combinations.
 
-    A loop over the results for ``enumerate(rows)`` may edit a later row.
+    ``enumerate(rows)`` does not count, because the loop may edit a later row.
     """
     if parts := parts_of(source):
         return all(map(is_fixed, parts))

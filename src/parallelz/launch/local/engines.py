@@ -344,7 +344,7 @@ class LocalEngines(EngineSet, LocalProcess):
         return True
 
     def shortfall(self) -> str:
-        """Return the controller's refusal if it lacks open files for some engines, or ""."""
+        """Return the logged error if open files do not suffice for all engines, or ""."""
         refusals = (line for line in self._output().splitlines() if LIMIT_ADVICE in line)
         return next(refusals, "").rpartition(": ")[2]
 

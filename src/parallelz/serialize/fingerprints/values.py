@@ -142,7 +142,7 @@ class ValueHasher:
         tensor = imported_class("torch", "Tensor")
         return {
             **cloudpickle.Pickler.dispatch_table,
-            # Stored keys have rows, and what differs between systems, as pickle reduces them.
+            # Keep pickle's own form of rows, paths and native types, as stored keys have it.
             **{
                 k: each
                 for k, each in reducers(is_bare=False).items()
