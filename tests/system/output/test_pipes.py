@@ -57,3 +57,16 @@ with mock.patch("subprocess.Popen") as popen:
 popen.assert_not_called()
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_an_interrupted_write_leaves_the_stream_free():
+    def interrupt(_frame, event, function):
+        if event == "c_return" and function.__name__ == "acquire":
+            raise TimeoutError  # as a handler of SIGALRM does
+
+    with open(os.devnull, "w") as file:
+        stream = PipeWriter(file.fileno())
+        with pytest.raises(TimeoutError):  # noqa: PT012 - the error ends the profiling
+            sys.setprofile(interrupt)
+            stream.write(b"step\n")
+        assert "unlocked" in repr(pipes._locks.pop(file.fileno()))

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import subprocess
 from collections.abc import Collection
-from subprocess import DEVNULL, Popen
+from subprocess import DEVNULL
 
 from parallelz.system.processes.fork_links import PrivateFile
 
@@ -28,13 +29,6 @@ trap 'trap "" $signals; drain "$@" & exit' $signals
 drain "$@"
 """
 
-# This module is imported by the first map, when a user's test may have replaced `Popen`.
-_RealPopen: type = next(
-    each
-    for each in object.__subclasses__()
-    if each.__name__ == "Popen" and each.__module__ == "subprocess"
-)
-
 
 class Drain:
     """A shell that waits until this process dies, and then drops what is written to pipes.
@@ -44,11 +38,13 @@ class Drain:
     """
 
     def __init__(self, readers: Collection[int]) -> None:
-        self._shell: Popen[bytes] | None = None
+        self._shell: subprocess.Popen[bytes] | None = None
         self._its_end, self._end = map(PrivateFile, os.pipe())
+        if _is_popen_mocked():
+            return
         fds = [self._its_end.fd, *readers]
         with contextlib.suppress(OSError):  # no shell, or too many processes
-            self._shell = _RealPopen(
+            self._shell = subprocess.Popen(
                 ["/bin/sh", "-c", _SCRIPT, "sh", *map(str, fds)],
                 stdin=DEVNULL,
                 stdout=DEVNULL,
@@ -66,3 +62,9 @@ class Drain:
         self._its_end.close()  # it was kept, so that the write cannot fail
         if self._shell is not None:
             self._shell.wait()
+
+
+def _is_popen_mocked() -> bool:
+    """Return whether a user's test has replaced `Popen`. A subclass or gevent's is no mock."""
+    bases = getattr(subprocess.Popen, "__mro__", ())
+    return not any(each.__module__ in ("subprocess", "gevent.subprocess") for each in bases)

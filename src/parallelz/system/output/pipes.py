@@ -154,9 +154,9 @@ call_in_children(_locks.clear)
 
 def _write_all(fd: int, data: bytes | memoryview) -> None:
     lock = _locks.get(fd) or _locks.setdefault(fd, threading.RLock())
-    # The holder may be in a signal handler that logs, and so wait for this thread.
-    is_held = lock.acquire(timeout=_LOCK_TIMEOUT_S)
-    try:
+    try:  # a signal handler may raise as soon as `acquire` returns
+        # The holder may be in a signal handler that logs, and so wait for this thread.
+        lock.acquire(timeout=_LOCK_TIMEOUT_S)
         while True:
             try:
                 if (count := os.write(fd, data)) == len(data):
@@ -165,8 +165,10 @@ def _write_all(fd: int, data: bytes | memoryview) -> None:
             except BlockingIOError:
                 time.sleep(_POLL_PERIOD_S)
     finally:
-        if is_held:
+        try:  # noqa: SIM105 - a signal handler could run inside `suppress`
             lock.release()
+        except RuntimeError:  # it was not acquired
+            pass
 
 
 def unbuffered(fd: int) -> io.TextIOWrapper:
