@@ -162,3 +162,10 @@ def test_a_row_of_a_structured_array_takes_assignments(size, kind, name_type):
         row["mass"] = row["flux"][0] = 0
         assert (row["name"], row["mass"], row["flux"].sum()) == ("Vega", 0, size - 1)
     assert star["mass"] == 2.1
+
+
+def test_a_row_keeps_its_padding():
+    """Checksums and the keys of the cache cover it."""
+    data = bytes(range(16))
+    row = np.frombuffer(data, np.dtype("u1,f8", align=True))[0]
+    assert travel(row).tobytes() == data

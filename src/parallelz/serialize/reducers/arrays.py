@@ -123,7 +123,11 @@ def reduce_row(row: Array) -> object:
     """
     if row.dtype.hasobject or not row.dtype.names:  # with objects, numpy makes a view itself
         return row.__reduce__()
-    return (operator.getitem, (row.__array__().copy(), ()))
+    return (_make_row, (row.dtype, row.tobytes()))  # `copy` would leave garbage in the padding
+
+
+def _make_row(dtype: Array, data: bytes) -> Array:
+    return _imported_array_type()((), dtype, bytearray(data))[()]
 
 
 def reduce_masked(masked: Array) -> tuple[object, ...]:
