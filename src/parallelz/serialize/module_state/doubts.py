@@ -144,8 +144,13 @@ class Doubts:
             return False
         writers = [*filter(parameters_of, self._tasks.writers_of(change))]
         called = filter(self._program.calls, callers_of(writers, self._tasks))
-        helpers = filter(self._program.passes_arguments, called)
-        return any(_passes_on(helper, writer) for helper in helpers for writer in writers)
+        for helper in filter(self._program.passes_arguments, called):
+            # ``solve(9)`` is a trial, if tasks call ``solve(x)``.
+            callers = callers_of([helper], self._tasks) - {helper}
+            is_trial = any(_passes_on(caller, helper) for caller in callers)
+            if not is_trial and any(_passes_on(helper, writer) for writer in writers):
+                return True
+        return False
 
     def _path_beside(self, handle: Change) -> Change | None:
         """Return the string that describes a handle, as after ``connect("runs.db")``."""

@@ -6,7 +6,7 @@ The program does not, so its user expects these modules to keep their state.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from types import FunctionType
 from typing import NamedTuple
 
@@ -59,6 +59,13 @@ class EngineVariables:
                 self._latest[variable] = setter, user_modules.current()
                 self._lost.pop(variable, None)
 
+    def note_cell(self, called: Collection[str]) -> None:
+        """Forget the variables that a cell sets again, as ``%px lab.prepare(5)`` does."""
+        for table in (self._latest, self._lost):
+            for variable, (setter, _) in [*table.items()]:
+                if setter.name in called:
+                    table.pop(variable, None)
+
     def note_reloads(self) -> bool:
         """Note which variables reloads have cost; return whether any needs a warning."""
         now = user_modules.current()
@@ -83,7 +90,9 @@ class EngineVariables:
             is_needed = variable not in rebuilt or (
                 variable in setter.chosen and setter.name != tasks.functions[0].__name__
             )
-            if is_needed and name in tasks.by_word:
+            users = tasks.by_word.get(name, ())  # but ``row["size"]`` does not read `size`
+            is_named = any(name in facts_of(each.__code__).words for each in users)
+            if is_needed and (is_named or (users and tasks.computes_names())):
                 self._lost.pop(variable, None)
                 self._latest.pop(variable, None)
                 yield (

@@ -133,7 +133,9 @@ class EngineNames:
         words = _WORD.findall(text)
         self.mentioned.update(words)
         self.written.update(words)
-        self.direct_code.called.update(re.findall(r"\b(\w+)\(", text))
+        called = re.findall(r"\b(\w+)\(", text)
+        self.direct_code.called.update(called)
+        self.direct_code.variables.note_cell(called)
         self.direct_code.assigned.update(_TARGET.findall(text))
         self.words_of_cells.update(words)
 

@@ -72,8 +72,13 @@ class Program:
             self.results.append(got)
 
     def directly(self, function, *arguments):
-        """Call a function on the engine, before the maps of a view or of `using`."""
-        if self.is_loop:
+        """Run a function or a cell on the engine, before the maps of a view or of `using`."""
+        if isinstance(function, str):
+            if self.is_loop:
+                exec(function, {})
+            elif self.front != "plan":
+                self.client[:].execute(function, block=True)
+        elif self.is_loop:
             function(*arguments)
         elif self.front != "plan":
             self.client[:].apply_sync(function, *arguments)
