@@ -328,6 +328,29 @@ def test_a_file_behind_a_memo_counts_for_all_items(cached_map, loader, context):
         assert cached_map(f, "abc", context=context, n=1) == [prompt + x for x in "abc"]
 
 
+@pytest.mark.process
+@pytest.mark.filterwarnings("ignore:tasks of .* change")
+def test_on_processes_a_memo_in_a_closure_ties_no_item_to_the_files_of_others(
+    cached_map, capsys
+):
+    source = """
+def main():
+    stems = {}
+    def f(path):
+        word = path.read_text()
+        return stems.setdefault(word, word[:3])
+    return f
+"""
+    paths = [Path(f"{k}.txt") for k in range(3)]
+    for path in paths:
+        path.write_text(f"word {path}")
+    for first in "old", "newer":
+        paths[0].write_text(first)
+        stems = cached_map(defined(source)["main"](), paths, context=None, n=1)
+        assert stems == [first[:3], "wor", "wor"]
+    assert "Found 2 of 3" in capsys.readouterr().err
+
+
 def test_a_task_that_overtakes_the_one_that_filled_a_memo_has_its_file(cached_map):
     source = """
 class Gates:

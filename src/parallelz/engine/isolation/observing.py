@@ -73,6 +73,7 @@ COPIES_MAX = 20  # a sample suffices to tell that the client has other files
 STRINGS_MAX = 1000  # in the arguments of one task; the client looks at all of them
 ENTRIES_MAX = 100  # of a list, dict or object, among which memoized functions are searched
 
+_HELD = "<held"  # in the label of a memory to which no global variable leads
 _NO_OWN_FOLDER = (
     "it starts a program in a general folder, such as your working directory, so the program's"
     " input files are unknown. Run it in a folder of its own, with cwd="
@@ -146,7 +147,7 @@ class Observer:
             for part in parts:
                 if id(part) not in known:
                     known.add(id(part))
-                    self._held[f"<held {expected.digest.hex()} {len(self._held)}>"] = part
+                    self._held[f"{_HELD} {expected.digest.hex()} {len(self._held)}>"] = part
         roots = [(MAIN, name) for name in self._held]
         expected.roots.extend(roots)
         for label, _, value in parts_behind(roots, self._held):
@@ -310,9 +311,17 @@ class Observer:
             if ATTRIBUTE in label and mark[0] != memory.mark[0]:
                 memory.files.clear()  # as by ``self.table = read(name)`` in each task
             memory.mark = mark
-            memory.files |= _loaded(records, name, value) | memory.files
+            loaded = _loaded(records, name, value)
+            if self._caller is None and _HELD in label and label not in self._memos:
+                # Tasks each read their item's file, and fill a closure's memo of word stems.
+                named = {
+                    use[1] for k in self._running for use in k.files.here.named_by(k.texts)
+                }
+                loaded = {use: state for use, state in loaded.items() if use[1] not in named}
+            memory.files |= loaded | memory.files
             if len(memory.files) > REMEMBERED_MAX and label not in self._memos:
-                self._objection = f"{name} keeps data of too many files on the workers"
+                what = "a variable in a closure" if name.startswith("<part") else name
+                self._objection = f"{what} keeps data of too many files on the workers"
 
     def _remember_code(self, files: Files) -> dict[Use, State]:
         """Record the modules that a task has imported by name; return the files they need.

@@ -48,6 +48,7 @@ from parallelz.serialize.fingerprints.values import (
     StepHasher,
     ValueHasher,
     plain_bytes,
+    steady_schema,
 )
 from parallelz.serialize.functions.quoted_names import QuotedNames, strings_of
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
@@ -547,6 +548,8 @@ class Fingerprint:
         label, is_lenient = self.labels[id(kind)], not is_sent_by_value(kind)
         attributes = {k: v for k, v in attributes_of_class(kind).items() if k not in _IGNORED}
         if "__pydantic_core_schema__" in attributes:  # which has the address of the class
+            schema = steady_schema(attributes["__pydantic_core_schema__"])
+            self._put(f"the schema of {label}", schema, is_lenient=True)
             attributes = {k: v for k, v in attributes.items() if k not in _BUILT_BY_PYDANTIC}
             attributes["__doc__"] = kind.__doc__  # it is a part of the schema
         fields = vars(kind).get("__dataclass_fields__", {})

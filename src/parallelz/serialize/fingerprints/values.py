@@ -479,6 +479,19 @@ def _in_order(state: Mapping[str, object]) -> dict[str, object]:
     return dict(sorted(state.items()))
 
 
+def steady_schema(schema: object) -> object:
+    """Return a core schema of pydantic without its addresses and hooks.
+
+    Only this schema has the types that a nested dataclass names in quotes.
+    """
+    if type(schema) is list or type(schema) is tuple:
+        return [*map(steady_schema, schema)]
+    if type(schema) is not dict:
+        return None if type(schema).__name__ == "MockCoreSchema" else schema  # not yet built
+    left_out = ("ref", "schema_ref", "metadata") if type(schema.get("type")) is str else ()
+    return {key: steady_schema(each) for key, each in schema.items() if key not in left_out}
+
+
 _STATES: dict[str, Callable[[Any], object]] = {
     "functools.partial": lambda state: (*state[:3], state[3] or None),  # `vars` creates it
     "scipy.cKDTree": lambda state: state[1:],  # without the nodes, which have pointers
@@ -488,7 +501,11 @@ _STATES: dict[str, Callable[[Any], object]] = {
         name: each for name, each in state.items() if name != "_stop_words_id"
     },
     "pydantic.Decorator": lambda state: state[1] | {"cls_ref": None},  # which has an address
-    "pydantic.TypeAdapter": lambda state: (state["_type"], state["_config"]),
+    "pydantic.TypeAdapter": lambda state: (
+        state["_type"],
+        state["_config"],
+        steady_schema(state.get("core_schema")),
+    ),
     "lmfit.Parameters": lambda state: {
         **state,
         "unique_symbols": _in_order(state["unique_symbols"]),

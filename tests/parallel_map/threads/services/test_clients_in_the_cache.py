@@ -237,6 +237,40 @@ def test_processes_find_the_results_of_a_pydantic_model(cached_map, capsys):
     assert "Found 1 of 1" in capsys.readouterr().err
 
 
+NESTED_MODELS = """
+import dataclasses, sys, parallelz, pydantic
+
+class Lens(pydantic.BaseModel):
+    zoom: int = int(sys.argv[1])
+
+@dataclasses.dataclass
+class Mount:
+    lens: "Lens"
+
+class Camera(pydantic.BaseModel):
+    mount: Mount
+
+lenses = pydantic.TypeAdapter("list[Lens]")
+
+def in_model(lens): return Camera(mount={"lens": lens}).mount.lens.zoom
+def in_adapter(lens): return lenses.validate_python([lens])[0].zoom
+
+for zoom_of in in_model, in_adapter:
+    print(*parallelz.map(zoom_of, [{}], cache="results", n=1))
+"""
+
+
+@pytest.mark.process
+def test_a_model_that_is_named_in_quotes_counts(tmp_path):
+    pytest.importorskip("pydantic")
+    (tmp_path / "zoom.py").write_text(NESTED_MODELS)
+    for zoom, hit_count in ("1", 0), ("1", 2), ("2", 0):
+        command = [sys.executable, "zoom.py", zoom]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+        assert done.stdout.split() == [zoom, zoom]
+        assert done.stderr.count("Found 1 of 1") == hit_count
+
+
 @pytest.mark.parametrize("package", ["httpx", "requests"])
 @pytest.mark.parametrize(
     "secret", ["headers={'Authorization': f'Bearer {word}'}", "params={'key': word}", ""]
