@@ -137,9 +137,37 @@ def test_overlapping_filters_are_undone_except_those_of_an_import(monkeypatch, r
 
 @shared_filters
 def test_a_filter_that_lands_in_the_list_of_the_program_is_undone():
+    def interleave(_):  # the steps of two threads
+        first, second = warnings.catch_warnings(), warnings.catch_warnings()
+        first.__enter__()
+        with second:
+            first.__exit__()
+            warnings.simplefilter("ignore")
+
     before = warnings.filters.copy()
-    tmap(warnings.simplefilter, ["ignore"])
+    tmap(interleave, [0])
     assert warnings.filters == before
+
+
+@shared_filters
+def test_a_filter_stays_if_tasks_open_no_block():
+    """A set-up that runs once, such as an import, would not add it again for the next map."""
+    tmap(partial(warnings.simplefilter, "error"), [BytesWarning])
+    assert warnings.filters[0][2] is BytesWarning
+
+
+@shared_filters
+def test_a_filter_that_an_import_appends_stays_last(monkeypatch):
+    @contextlib.contextmanager
+    def importing():
+        with warnings.catch_warnings():
+            monkeypatch.setitem(sys.modules, "a_new_library", sys)
+            warnings.filterwarnings("always", "the library's own", append=True)
+            yield
+
+    before = warnings.filters.copy()
+    overlap(importing)
+    assert warnings.filters[:-1] == before
 
 
 @shared_filters

@@ -202,17 +202,29 @@ def test_the_first_retry_is_shown_once_and_the_bar_counts_all(n, capsys):
     assert "2 retries" in said.splitlines()[-1]
 
 
-@both_sizes
-def test_each_item_has_its_own_precision(n):
-    all_set, before = threading.Barrier(n), decimal.getcontext().prec
+def test_each_item_has_its_own_precision():
+    all_set, before = threading.Barrier(2), decimal.getcontext().prec
 
     def third(digits):
         decimal.getcontext().prec = digits
         all_set.wait(TIMEOUT_S)
         return str(decimal.Decimal(1) / 3)
 
-    assert tmap(third, [1, 2, 3, 4], n=n) == ["0.3", "0.33", "0.333", "0.3333"]
+    assert tmap(third, [1, 2, 3, 4], n=2) == ["0.3", "0.33", "0.333", "0.3333"]
     assert decimal.getcontext().prec == before
+    assert [*map(len, tmap(third, [1, 2, 3, before], n=2))] == [3, 4, 5, before + 2]
+
+
+def test_a_precision_that_is_set_once_reaches_later_items_or_gets_a_warning():
+    def third(is_first):
+        if is_first:
+            decimal.getcontext().prec = 2
+        return str(decimal.Decimal(1) / 3)
+
+    with decimal.localcontext():
+        assert tmap(third, [True, False], n=1) == ["0.33", "0.33"]
+    with pytest.warns(parallelz.CorrectnessWarning, match="item 0 has changed the precision"):
+        tmap(third, [True, False], n=2)
 
 
 def test_the_variable_for_cluster_options_is_ignored(monkeypatch):

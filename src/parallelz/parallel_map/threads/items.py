@@ -15,7 +15,6 @@ from parallelz.client.results.failure_table import ERROR_LENGTH_MAX, item_note, 
 from parallelz.engine.isolation import seeding
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.map_errors import add_note
-from parallelz.parallel_map.threads.libraries import unshare_decimal
 from parallelz.protocol.safe_strings import arguments_text, clip, printable, text_of
 
 Row = tuple[object, ...]
@@ -121,7 +120,6 @@ class Items:
                 return True
 
     def _call(self, number: int, row: Row) -> object:
-        unshare_decimal()
         if (streams := self.streams) is None:
             return self._attempt(number, row)
         # Hide an error from `contextmanager`, which fails if it is a frozen dataclass.

@@ -43,10 +43,40 @@ class ThreadSettings:
             yield
 
 
-def unshare_decimal() -> None:
-    """Give the present context its own settings of `decimal`; a copied context shares them."""
-    if (current := getattr(sys.modules.get("decimal"), "getcontext", None)) is not None:
-        sys.modules["decimal"].setcontext(current().copy())
+class DecimalSettings:
+    """Gives each item its own settings of `decimal`, which a copied context would share.
+
+    So a set-up that runs only once, as in an import, does not reach the later items.
+    """
+
+    def __init__(self) -> None:
+        self._changes: dict[tuple[int, str], int] = {}  # each with the first item that made it
+        self._last_unchanged = -1
+
+    def run(self, attempt: Callable[[int, Any], object], number: int, row: object) -> object:
+        """Return ``attempt(number, row)``. Call this in the item's own context."""
+        decimal: Any = sys.modules.get("decimal")
+        if not hasattr(decimal, "setcontext"):
+            return attempt(number, row)
+        decimal.setcontext(own := decimal.getcontext().copy())
+        before = own.prec, own.rounding
+        value = attempt(number, row)
+        if (after := (own.prec, own.rounding)) == before:
+            self._last_unchanged = max(self._last_unchanged, number)
+        else:
+            self._changes.setdefault(after, number)
+        return value
+
+    def warn_of_set_up(self) -> None:
+        # A sweep over precisions makes several changes, and may include the program's own.
+        numbers = [*self._changes.values()]
+        if len(numbers) == 1 and numbers[0] < self._last_unchanged:
+            warn_user(
+                f"item {numbers[0]} has changed the precision or rounding of decimal, but on"
+                " threads, that does not reach the other items. Change it before the map, or in"
+                " each task",
+                CorrectnessWarning,
+            )
 
 
 class WarningFilters:
@@ -64,20 +94,24 @@ class WarningFilters:
         self._was_swapped = False
 
     def look(self) -> None:
-        """Notice if a block is open. If none ever is, an `imap` leaves new filters alone."""
+        """Notice if a block is open. If none ever is, new filters stay, as in a loop."""
         self._was_swapped |= warnings.filters is not self._before["filters"]
 
     def restore(self, *, is_lazy: bool) -> None:
         """Call this when all tasks have ended."""
         self.look()
-        if is_lazy and (not self._was_swapped or self._has_program_changed_blocks()):
-            return
-        added = [each for each in warnings.filters if each not in self._filters]
-        if not (added or self._was_swapped):
+        if not self._was_swapped or (is_lazy and self._has_program_changed_blocks()):
             return
         imported = sys.modules.copy().keys() - self._modules
-        kept = [each for each in added if _may_be_of_import(each, imported)]
-        self._before["filters"][:] = [*kept, *self._filters]
+        first: list[Any] = []
+        last: list[Any] = []  # urllib3 adds its filters with ``append=True``
+        kept = first
+        for each in [*warnings.filters]:
+            if each in self._filters[-1:]:
+                kept = last
+            elif each not in self._filters and _may_be_of_import(each, imported):
+                kept.append(each)
+        self._before["filters"][:] = [*first, *self._filters, *last]
         vars(warnings).update(self._before)
         internals.note_changed_filters()
 

@@ -7,6 +7,7 @@ import time
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from parallelz.client.maps.seeds import streams_of
@@ -20,6 +21,7 @@ from parallelz.parallel_map.threads.crew import Crew
 from parallelz.parallel_map.threads.display import Display
 from parallelz.parallel_map.threads.items import Items, Row
 from parallelz.parallel_map.threads.libraries import (
+    DecimalSettings,
     SharedGenerators,
     SharedSeeds,
     WarningFilters,
@@ -123,6 +125,9 @@ class _Run:
 
             self._cached = CachedItems(call, streams, seeds_globals=is_alone)
         attempt = self._cached.run if self._cached else lambda _, row: call_task(call.f, *row)
+        self._decimal = DecimalSettings()
+        if size > 1:
+            attempt = partial(self._decimal.run, attempt)
         self.items = Items(call, attempt, streams, seeds_globals=is_alone)
         self._shared: SharedGenerators | SharedSeeds | None = None
         if self.items.streams is not None and not is_alone:
@@ -169,8 +174,10 @@ class _Run:
             if isinstance(error, KeyboardInterrupt):
                 self._crew.programs.is_interrupted = True
                 self._crew.note_longest(error)
-        if self._shared is not None and (error is None or isinstance(error, GeneratorExit)):
-            self._shared.warn_of_draws()
+        if error is None or isinstance(error, GeneratorExit):
+            self._decimal.warn_of_set_up()
+            if self._shared is not None:
+                self._shared.warn_of_draws()
 
     def _restore(self) -> None:
         if self._filters is not None:  # in silence, because users cannot change pandas
