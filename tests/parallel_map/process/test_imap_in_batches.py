@@ -7,6 +7,7 @@ import os
 import threading
 import time
 
+import numpy as np
 import pytest
 
 import parallelz
@@ -190,3 +191,20 @@ def test_short_tasks_of_a_generator_get_the_advice(client, monkeypatch, capsys):
             if slow_maps._topics:
                 break
     assert "Pass chunksize=100" in capsys.readouterr().err
+
+
+@needs_forks
+@pytest.mark.forks
+def test_lines_are_whole_already_before_a_task_writes_its_first(tmp_path):
+    with (path := tmp_path / "log.txt").open("a") as log:
+        for _ in quiet_imap(lambda k: k < 0 and log.write("rare\n"), range(9), chunksize=9):
+            assert path.read_bytes()[-1:] in (b"", b"\n")
+            print("x" * 9000, "loop", file=log)
+
+
+@pytest.mark.usefixtures("quick_tasks")
+def test_the_results_of_a_chunk_share_no_array():
+    zeros = np.zeros(20_000)
+    first, second = quiet_imap(lambda _: zeros, range(2), chunksize=2)
+    first += 1
+    assert not second.any()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import (
     Generator,
     Iterator,
@@ -22,9 +23,11 @@ from parallelz.parallel_map.cluster.workers import Workers
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.slow_maps import ShortLazyTasks, suggest_chunks
 from parallelz.pitfalls.linter import check_results
+from parallelz.serialize.by_value.walk import used_by, walk
 from parallelz.serialize.exceptions import take_earlier_values
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.lazy_input.passive import are_in_memory
+from parallelz.serialize.reducers.arrays import array_type, has_bare_array
 from parallelz.serialize.writable_arrays import with_writable_arrays
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
@@ -72,14 +75,16 @@ def run_lazily(
         with suppress(GeneratorExit):  # leaving the loop is no error
             yield from _hand_over([None], workers)
             has_values, number = False, 0
+            may_write = workers.files is not None and _holds_text_file(call.f)
             for batch in _batches(destination, results, workers):
                 has_values = has_values or any(each is not None for each in batch)
                 number += len(batch)
                 display.count_results(len(batch))
                 choice.lost_forks.explain(batch)
-                with_writable_arrays(batch)
+                if array_type() and has_bare_array(batch, is_writable=False):
+                    batch[:] = map(with_writable_arrays, batch)  # each gets its own copy
                 final = [batch.pop()] if number == count else []
-                yield from _hand_over(batch, workers)
+                yield from _hand_over(batch, workers, may_write=may_write)
                 if final and results._is_exhausted():
                     last = final
                 elif final:
@@ -124,7 +129,15 @@ def _batches(
         raise
 
 
-def _hand_over(batch: list[object], workers: Workers) -> Iterator[object]:
+def _holds_text_file(function: object) -> bool:
+    """Return whether a variable of a function is an open file, such as a log of rare events."""
+    kinds = walk(function, lambda data: [type(data)], inside=used_by)
+    return any(each is io.TextIOWrapper for each in kinds)
+
+
+def _hand_over(
+    batch: list[object], workers: Workers, *, may_write: bool = False
+) -> Iterator[object]:
     """Move results of `imap` from `batch` to the user's loop; ignore that loop's use of files.
 
     Forked workers share the program's open files, which are watched in order to warn of tasks
@@ -135,7 +148,7 @@ def _hand_over(batch: list[object], workers: Workers) -> Iterator[object]:
     for text in files.warnings() if files else ():
         warn_user(text, CorrectnessWarning)
     # A full buffer may end within a line, and the line of a task must not land there.
-    shared = files if files and files.are_written_by_tasks else None
+    shared = files if files and (may_write or files.are_written_by_tasks) else None
     batch.reverse()
     try:
         while batch:
