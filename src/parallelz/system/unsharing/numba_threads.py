@@ -39,7 +39,9 @@ def _limit_after_launch(pool: Any, count: int) -> None:  # noqa: ANN401 - a modu
 
     def load_and_limit(library: object) -> None:
         load(library)
-        pool._set_num_threads(min(max(count, 1), pool.NUM_THREADS))
+        if (wanted := os.environ.get(_VARIABLE, "")).isdecimal():  # a task may have changed it
+            pool.config.NUMBA_NUM_THREADS = int(wanted)
+        pool._set_num_threads(min(max(pool.config.NUMBA_NUM_THREADS, 1), pool.NUM_THREADS))
 
     pool._load_threading_functions = load_and_limit
     pool.config.NUMBA_NUM_THREADS = count  # or it would refuse to compile after the launch

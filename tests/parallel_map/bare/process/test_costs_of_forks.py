@@ -77,9 +77,13 @@ def test_numba_gets_its_share_if_only_tasks_run_it(tmp_path):
             numba.set_num_threads(3)
             return share, compiled, numba.get_num_threads()
 
-        print(parallelz.map(task, [0]))
+        def ask_for_two(item):
+            os.environ["NUMBA_NUM_THREADS"] = "2"
+            return task(item)
+
+        print(parallelz.map(task, [0]), parallelz.map(ask_for_two, [0]))
     """
-    assert run(tmp_path, script, SLURM_CPUS_ON_NODE="1").stdout == "[(1, 7, 3)]\n"
+    assert run(tmp_path, script, SLURM_CPUS_ON_NODE="1").stdout == "[(1, 7, 3)] [(2, 7, 3)]\n"
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators differ")
