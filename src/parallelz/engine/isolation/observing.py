@@ -18,8 +18,9 @@ import marshal
 import os
 import sys
 import threading
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -140,7 +141,7 @@ class Observer:
         """
         expected = self._expected
         known = {id(value) for _, _, value in self._parts()}
-        for each in walk(function, _members_of, inside=used_by):
+        for each in walk(function, partial(_members_of, Counter()), inside=used_by):
             parts = [each] if type(each) is CACHED or _is_closure(each) else []
             if self._caller is not None:  # on engines, each task gets its own copy of these
                 parts += _bound_data(each)
@@ -440,12 +441,14 @@ class EngineObserver(Observer):
         return observe
 
 
-def _members_of(data: Any) -> list[object]:  # noqa: ANN401 - any object
+def _members_of(seen_counts: Counter[type], data: Any) -> list[object]:  # noqa: ANN401 - any object
     kind = type(data)
     if kind in (list, dict):
         return [*itertools.islice(data.values() if kind is dict else data, ENTRIES_MAX)]
     if kind.__dictoffset__ and is_own(kind.__module__):
-        return [kind, *itertools.islice(vars(data).values(), ENTRIES_MAX)]
+        seen_counts[kind] += 1
+        if seen_counts[kind] <= ENTRIES_MAX:  # a fork would copy all nodes of a large tree
+            return [kind, *itertools.islice(vars(data).values(), ENTRIES_MAX)]
     return []
 
 

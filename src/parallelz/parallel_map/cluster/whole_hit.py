@@ -31,9 +31,10 @@ from parallelz.store.log_files import Stored
 from parallelz.store.result_cache import Cache, cache_of, name_of
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.system.output.warn_user import warn_user
-from parallelz.system.processes.forks import FORKS_SAFELY
+from parallelz.system.processes.forks import FORKS_SAFELY, open_descriptors
 from parallelz.system.python.packages import first_package_listing, package_listing, versions_in
 from parallelz.system.signals.signal_errors import pass_on_interrupt
+from parallelz.system.unsharing.files import flush_as_for_fork
 from parallelz.warning_categories import CorrectnessWarning
 
 __tracebackhide__ = is_parallelz_error
@@ -49,6 +50,8 @@ def try_cache(destination: Destination, results: MapResults) -> Lookup | None:
     if not (cache and cache.has_shelves(name_of(call.f)) and _runs_this_python(destination)):
         return None
     are_forks = _would_fork(destination)
+    if are_forks:  # tasks would read what is still in the buffer of a file
+        flush_as_for_fork(open_descriptors() - {0, 1, 2})
     calls = calls_of(call.sequences, streams)
     lookup = _begin(call, cache, streams, are_forks=are_forks)
     stored = lookup.find_whole(calls)

@@ -182,6 +182,13 @@ class OpenFiles:
         return [*self._archives.follow_tasks(), *changed, *self._order.warnings()]
 
 
+def flush_as_for_fork(fds: Iterable[int]) -> None:
+    """Flush the program's files, if one of these descriptors can write to a regular file."""
+    if any(each.is_regular and each.is_writable for each in describe(fds).values()):
+        for layers in plain_files(tracked_objects()).values():
+            flush_before_fork(layers)
+
+
 def flush_new_files(warn: Callable[[str], object]) -> None:
     """Flush the files that tasks have opened and left open; warn about binary ones.
 

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+import parallelz
+
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 HEAD = """
@@ -165,3 +167,14 @@ print(type(*cached(make, [0], return_exceptions=True)).__name__)
     lines, said = run(script)
     assert lines == ["SerializationError"]
     assert said.count("Found 1 of 1") == 1
+
+
+@pytest.mark.forks
+@pytest.mark.linux(reason="only a fork flushes the program's files")
+def test_what_the_program_has_not_yet_flushed_counts(tmp_path):
+    path = tmp_path / "words.txt"
+    with path.open("w") as file:
+        for count in 1, 2:
+            file.write("a")
+            texts = parallelz.map(lambda k: k.read_text(), [path], cache=tmp_path / "cache")
+            assert texts == ["a" * count]
