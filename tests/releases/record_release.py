@@ -2,9 +2,9 @@
 
     python tests/releases/record_release.py COMMIT
 
-Run it once for each release, from a git checkout with the extra ``dev`` and PostgreSQL's
-programs, and commit ``tests/releases/COMMIT``. The keys in those files belong to a cluster that
-existed only for this purpose.
+Run it once for each release, from a git checkout with the extra ``dev``, pydantic and
+PostgreSQL's programs, and commit ``tests/releases/COMMIT``. The keys in those files belong to a
+cluster that existed only for this purpose.
 """
 
 from __future__ import annotations
@@ -156,13 +156,13 @@ def record_sweep(target: Path) -> None:
     keep_cache(target / "sweep", work / "sweep.json")
 
 
-def record_upgrade(target: Path) -> None:
-    """Record a cache folder of functions that use parallelz, or changes to a module."""
-    work = WORK / "upgrade"
+def record_cache(target: Path, name: str) -> None:
+    """Record the cache folder and the results of the program ``release_NAME.py``."""
+    work = WORK / name
     work.mkdir()
-    shutil.copy(HERE / "release_upgrade.py", work)
-    python(work, "release_upgrade.py")
-    keep_cache(target / "upgrade", work / "upgrade.json")
+    shutil.copy(HERE / f"release_{name}.py", work)
+    python(work, f"release_{name}.py")
+    keep_cache(target / name, work / f"{name}.json")
 
 
 def keep_cache(target: Path, results: Path) -> None:
@@ -206,7 +206,9 @@ def main(commit: str) -> None:
         if "parallelz.Cache" in (target / "surface.txt").read_text():
             record_sweep(target)
         if (WORK / "src/parallelz/serialize/module_state").exists():
-            record_upgrade(target)
+            record_cache(target, "upgrade")
+        if (WORK / "src/parallelz/parallel_map/threads/cached.py").exists():
+            record_cache(target, "threads")
         if "delete_saved" in (target / "surface.txt").read_text():
             record_saved(target)
         (target / "about.json").write_text(json.dumps({"python": sys.version_info[:2]}) + "\n")
