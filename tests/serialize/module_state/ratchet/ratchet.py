@@ -10,8 +10,8 @@ SILENT    it gives something else, and nothing says so
 
 outcomes.txt has a row for each project: its outcome in each release, and its *bar*, the best
 outcome so far. A project fails if it is below its bar. Where two releases truly conflict, lower
-the bar by hand and say why at the end of the row. If that bar is SILENT, docs/limits.md must
-have the case, and the row must say so.
+the bar by hand and say why at the end of the row. No bar may be lowered to SILENT;
+test_ratchet.py names the three that were.
 
 ratchet_parts.py composes most projects. The others are in written/. For each of those, a test
 also checks that a comment on each line changes nothing that its maps would send, check or warn

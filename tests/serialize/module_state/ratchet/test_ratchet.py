@@ -5,6 +5,12 @@ import ratchet
 
 pytestmark = pytest.mark.slow
 
+ACCEPTED_AS_SILENT = {  # docs/limits.md has these cases
+    "upgrades/later_map_that_lacks_a_change.view",
+    "upgrades/listed_object_of_a_trial.view",
+    "upgrades/object_restored_in_place.view",
+}
+
 
 def test_each_project_has_a_row():
     rows, projects = ratchet.read_table().keys(), ratchet.all_projects().keys()
@@ -20,8 +26,8 @@ def test_a_bar_below_a_release_has_a_reason_and_is_silent_only_as_a_limit():
         if any(ratchet.is_worse(row["bar"], row[release]) for release in releases)
     }
     assert [name for name, row in lowered.items() if not row["why"]] == []
-    silent = {name: row["why"] for name, row in lowered.items() if row["bar"] == "SILENT"}
-    assert [name for name, why in silent.items() if "docs/limits.md" not in why] == []
+    silent = {name for name, row in lowered.items() if row["bar"] == "SILENT"}
+    assert silent == ACCEPTED_AS_SILENT
 
 
 @pytest.mark.parametrize(
