@@ -5,6 +5,8 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  schedule:  # dependencies have no upper bounds, and we use some of their private names
+    - cron: "17 4 * * 1"
 
 permissions:
   contents: read
@@ -53,6 +55,8 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init --shm-size=4g
     timeout-minutes: 60
+    env:
+      UV_TORCH_BACKEND: cpu  # see .ci/install
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
