@@ -121,6 +121,72 @@ def test_handlers_have_no_time_limit_when_a_job_ends(tmp_path, has_two, back_end
     assert has_two("saved")
 
 
+COUNTS_SIGNALS = """
+import errno, fcntl, os, signal, sys, time
+from pathlib import Path
+import parallelz
+from parallelz.parallel_map.bare.processes import Guard
+
+case = sys.argv[1]
+is_guarded = Path("guarded")
+
+def wait_for(path):
+    while not Path(path).exists():
+        time.sleep(0.01)
+
+def fork_helper():
+    if not os.fork():
+        wait_for("signals")  # so it lets go of the script's pipes while the task saves
+        os._exit(0)
+
+def start_guard(*args, start=Guard.start):
+    if case == "early helper":
+        fork_helper()
+    start(*args)
+    if case == "late helper":
+        fork_helper()
+    is_guarded.touch()
+
+def without_setsig(fd, command, *args, call=fcntl.fcntl):
+    if command == fcntl.F_SETSIG:
+        raise OSError(errno.EINVAL, "as in a sandbox")
+    return call(fd, command, *args)
+
+def note_signal(*_):
+    with open("signals", "a") as file:
+        print("SIGTERM", file=file)
+
+def work(number):
+    wait_for(is_guarded)
+    if number == 0:
+        if case == "replaced worker":
+            os._exit(1)
+        return
+    signal.signal(signal.SIGTERM, note_signal)
+    Path("ready").touch()
+    time.sleep(120)
+
+Guard.start = start_guard
+if case == "sandbox":
+    fcntl.fcntl = without_setsig
+parallelz.map(work, range(2), n=1, return_exceptions=True, progress=False)
+"""
+
+
+@pytest.mark.parametrize(
+    "case", ["plain", "early helper", "late helper", "sandbox", "replaced worker"]
+)
+def test_a_task_gets_one_sigterm_when_its_script_is_killed(tmp_path, case):
+    with subprocess.Popen([sys.executable, "-c", COUNTS_SIGNALS, case], cwd=tmp_path) as script:
+        try:
+            wait_until((tmp_path / "ready").exists)
+            others = psutil.Process(script.pid).children(recursive=True)
+        finally:
+            script.kill()
+    wait_until(lambda: all(map(has_ended, others)))
+    assert (tmp_path / "signals").read_text() == "SIGTERM\n"
+
+
 def test_a_script_can_terminate_its_children_and_wait_for_them(tmp_path):
     script = """if True:
         import os, signal, time, parallelz, psutil
