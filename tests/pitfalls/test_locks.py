@@ -1,11 +1,14 @@
-"""A lock gets a warning if it guards a limit or a count, but not if it only protects code."""
+"""A lock gets a warning if it guards a file, limit or count, but not if it only prints."""
 
 import sys
 import textwrap
+import warnings
 from types import ModuleType
 
 import pytest
 
+from parallelz import CorrectnessWarning
+from parallelz.pitfalls.linter import check_open_files
 from parallelz.pitfalls.program_objects import check_locks
 
 HEAD = """
@@ -65,9 +68,72 @@ SHARED = [
 ]
 
 
+QUIET_LINES = [
+    "with lock: print(k, flush=True)",
+    "with lock: print(f'{time.time():.1f} {round(k)}', file=log)\nsave(k)",
+    "with lock: sys.stdout.write(str(k))",
+    "with lock: logging.getLogger('lab').info('%s', k)",
+    "lock.acquire()\nprint(k)\nlock.release()\nsave(k)",
+    "with lock, open(k) as file: text = file.read()\nsave(text)",
+    "with lock: table = table or [1]",
+    "archive.look_up(k)",
+    "save(k)",
+]
+EFFECTS = [
+    "with lock: zipped.writestr(k, 'data')",
+    "with lock, open('all.csv', 'a') as file:\n    file.write(k)",
+    "with lock: subprocess.run(['solver', 'input.txt'])",
+    "lock.acquire()\ntry: save(k)\nfinally: lock.release()",
+    "with archive.lock: save(k)",
+    "with lock: hits[k] = hits.get(k, 0) + 1",
+    "with lock: del cache[k]\nreturn cache[1]",
+]
+
+
+@pytest.fixture
+def function_of(monkeypatch, tmp_path):
+    def define(body, *, has_source=True, head=HEAD):
+        script = ModuleType("__main__")
+        monkeypatch.setitem(sys.modules, "__main__", script)
+        source, path = head + textwrap.indent(body, "    "), tmp_path / "script.py"
+        if has_source:
+            path.write_text(source)
+        with warnings.catch_warnings(action="ignore"):
+            exec(compile(source, str(path), "exec"), vars(script))
+        return script.f
+
+    return define
+
+
+@pytest.mark.parametrize("body", QUIET_LINES + EFFECTS)
+def test_locked_lines_get_a_warning_unless_they_only_print_or_read(body, function_of):
+    assert len([*check_locks(function_of(body))]) == (body in EFFECTS)
+
+
+def test_a_decorated_function_is_found_in_its_source(function_of):
+    head = HEAD.replace("def f(k):", "@(lambda function: function)\ndef f(k):")
+    assert [*check_locks(function_of("with lock: save(k)", head=head))]
+
+
+@pytest.mark.parametrize("action", ["always", "error"])
+def test_reading_the_source_repeats_no_warning_of_the_compiler(action, function_of):
+    function = function_of(f"with lock: save('\\d', {action!r})")
+    with warnings.catch_warnings(record=True, action=action) as caught:
+        assert [*check_locks(function)]
+    assert not caught
+
+
+def test_the_warning_says_how_to_silence_it(function_of):
+    function = function_of("with lock: save(k)")
+    with pytest.warns(CorrectnessWarning) as caught:
+        check_open_files(function, None)
+    advice = str(caught[0].message).rpartition("call ")[2]
+    with warnings.catch_warnings(action="error"):
+        exec(advice, {"warnings": warnings})
+        check_open_files(function, None)
+
+
 @pytest.mark.parametrize("body", HARMLESS + SHARED)
-def test_only_limits_and_counts_get_a_warning(body, monkeypatch):
-    script = ModuleType("__main__")
-    monkeypatch.setitem(sys.modules, "__main__", script)
-    exec(HEAD + textwrap.indent(body, "    "), vars(script))
-    assert len([*check_locks(script.f)]) == (body in SHARED)
+def test_without_source_only_limits_and_counts_get_a_warning(body, function_of):
+    function = function_of(body, has_source=False)
+    assert len([*check_locks(function)]) == (body in SHARED)
