@@ -53,6 +53,11 @@ R = TypeVar("R")
 GROUP_WIDTH = 15
 """How many exceptions of a group Python shows."""
 
+CUT_FILES_NOTE = (
+    "Any other running items were interrupted, so the newest files may be incomplete."
+    " Delete them if your function skips files that exist."
+)
+
 
 class ParallelzError(Exception):
     """Base class of every error that parallelz raises on purpose."""
@@ -164,7 +169,7 @@ class SerializationError(ParallelzError):
     path
         The way to that part, from the outside in, such as ``("argument 0", "['lock']")``.
     reason
-        Why it cannot be sent.
+        Why it cannot be pickled. It is empty for other causes, such as a failure to unpickle.
     call_index
         Which of several calls the object belongs to.
     """

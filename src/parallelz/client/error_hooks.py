@@ -70,7 +70,7 @@ def _remove_hooks() -> None:
     if error is None:
         _leave_shell()
     else:
-        add_read_only_hint(error)
+        _add_hint(error)
 
 
 def _leave_shell() -> None:
@@ -92,7 +92,7 @@ def _hint_first(
     """
     from parallelz.client.results.error_text import error_text
 
-    add_read_only_hint(error)
+    _add_hint(error)
     # Ubuntu installs apport's hook in every program.
     is_default = then is sys.__excepthook__ or "apport" in str(getattr(then, "__module__", ""))
     if is_default and isinstance(error, RemoteError):
@@ -110,6 +110,13 @@ def _hint_first(
         sys.excepthook = cast("partial[object]", sys.excepthook).args[0]
 
 
+def _add_hint(error: BaseException) -> bool:
+    """Add the hint about read-only arrays if an error lacks it; return whether it was added."""
+    if isinstance(error, RemoteError) and READ_ONLY_HINT in error.traceback:
+        return False
+    return add_read_only_hint(error)
+
+
 def _is_interrupted_wait(error: BaseException) -> bool:
     return isinstance(error, KeyboardInterrupt) and has_our_frames(error.__traceback__)
 
@@ -117,7 +124,7 @@ def _is_interrupted_wait(error: BaseException) -> bool:
 def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
     user_modules.end_cell()
     error = result.error_in_exec
-    if error is not None and add_read_only_hint(error):
+    if error is not None and _add_hint(error):
         sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed
     if not exit_handler.has_clients:
         _leave_shell()

@@ -27,7 +27,7 @@ from parallelz.client.maps.seeds import Seed
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import MapCall, Options, RareOptions
-from parallelz.parallel_map.map_errors import prepare_display
+from parallelz.parallel_map.map_errors import note_cut_files, prepare_display
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
@@ -149,7 +149,7 @@ def imap(
 
     Use it instead of `map` if you want each result as soon as it is ready, or if the input is
     too long to hold in memory. If an item fails, the iterator raises the error when it reaches
-    that item, and the iteration ends.
+    that item, and the iteration ends. Items that were running are interrupted.
 
     The workers end with the loop, also after ``break``. If the input has a length, they end
     with the last result. If you keep the iterator in a variable and may stop early, use it in a
@@ -237,7 +237,19 @@ def _count_of(call: MapCall) -> int | None:
 
 
 def _run(destination: Destination, *, is_ordered: bool) -> Generator[Any, None, None]:
-    """Start a lazy map and yield None; then yield its results.
+    """Start a lazy map and yield None; then yield its results."""
+    try:
+        yield from _run_to_end_of_input(destination, is_ordered=is_ordered)
+    except Exception as error:
+        if destination.count != 1 and not destination.call.has_threads:
+            note_cut_files(error, destination.call.f)
+        raise
+
+
+def _run_to_end_of_input(
+    destination: Destination, *, is_ordered: bool
+) -> Generator[Any, None, None]:
+    """Yield None and then the results, also of items that the loop adds to the input.
 
     The workers end before the loop gets the last result of a list. If the loop then appends to
     that list, as a crawler does to ``[root]``, new workers continue the map.

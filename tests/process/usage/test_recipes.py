@@ -49,6 +49,20 @@ assert values == (1, 2, "fixed")
 assert list(draws) == parallelz.map(lambda _: random.random(), stars, seed=1)
 """,
     ),
+    "Write whole files": (
+        """
+pathlib.Path("1.csv").write_text("finished earlier")
+pathlib.Path("2.part.csv").write_text("interrupted")
+
+def simulate(number):
+    return pd.DataFrame({"value": [number]})
+""",
+        """
+assert pathlib.Path("1.csv").read_text() == "finished earlier"
+assert list(pd.read_csv("2.csv")["value"]) == [2]
+assert not list(pathlib.Path().glob("*.part.csv"))
+""",
+    ),
     "Each group of a table": (
         """
 sales = pd.DataFrame({"shop": list("abab"), "day": [0, 0, 1, 1], "sold": [1, 5, 3, 4]})
