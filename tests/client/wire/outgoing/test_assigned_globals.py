@@ -1,0 +1,44 @@
+"""Which globals a map resets, because tasks may have assigned them."""
+
+from parallelz.client.wire.outgoing.assigned_globals import AssignedGlobals
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.options.map_mode import LOOP_MODE
+
+
+def test_a_placeholder_counts_until_the_program_fills_or_replaces_it():
+    record, script = AssignedGlobals(lambda _: False), {"table": {}}
+    record.to_reset({"table"}, script)
+    record.begin_map()
+    assert record.to_reset(set(), script) == set()
+    assert record.to_reset(set(), {"table": {}}) == {"table"}
+    script["table"]["a"] = 1
+    assert record.to_reset(set(), script) == {"table"}
+
+
+def test_only_the_first_map_resets_a_global_that_the_program_lacks():
+    record = AssignedGlobals(lambda _: False)
+    assert [record.to_reset({"model"}, {}) for _ in range(2)] == [{"model"}] * 2
+    record.begin_map()
+    assert record.to_reset({"model"}, {}) == set()
+
+
+def test_a_loop_of_maps_sends_its_function_once_after_each_sweep():
+    definitions = Definitions(list)
+
+    def digest_of(function):
+        definitions.reset_written()
+        return definitions.of(function, LOOP_MODE).digest
+
+    script = {"__name__": "__main__", "digest_of": digest_of}
+    source = """
+rate = 1
+def sweep(value):
+    global rate
+    rate = value
+def model(years):
+    return rate * years
+digests = [digest_of(each) for each in (sweep, model, model, sweep, model)]
+"""
+    exec(source, script)
+    _, first, repeated, _, after_sweep = script["digests"]
+    assert first == repeated != after_sweep
