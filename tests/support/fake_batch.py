@@ -1,11 +1,13 @@
 """Fakes of the commands of PBS, Grid Engine, LSF and HTCondor, for hosts that have none.
 
 Each is this file under the name of the command. Jobs are real processes of this host, started
-at once; what is known of them is in files below ``../fake/<id>/``. Options in scripts
-are not looked at, but for where the output goes. Files of that directory say which system this
-is (``system``) and make it misbehave: ``fail`` (commands fail with its text), ``garbage`` (they
-print it), ``hang`` (they do not end), ``hold`` (jobs do not start, for this reason), ``lose``
-(jobs are not listed), ``refuse`` (jobs are not cancelled, for this reason).
+at once; what is known of them is in files below ``../fake/<id>/``. Of the options in
+scripts, only the output file counts, and on PBS also resources and arrays.
+
+Files of that directory say which system this is (``system``) and make it misbehave: ``fail``
+(commands fail with its text), ``garbage`` (they print it), ``hang`` (they do not end), ``hold``
+(jobs do not start, for this reason), ``lose`` (jobs are not listed), ``refuse`` (jobs are not
+cancelled, for this reason).
 """
 
 from __future__ import annotations
@@ -57,6 +59,11 @@ def submit(script: str) -> None:
     else:
         (output,) = shlex.split(found[1])
         output = output.removeprefix(":")
+    if array := re.search(r"(?m)^#PBS -J (\d+)-(\d+)", script):
+        (job / "element").write_text(script)
+        element = shlex.quote(str(job / "element"))
+        indices = f"$(seq {array[1]} {array[2]})"
+        script = f"for i in {indices}; do PBS_ARRAY_INDEX=$i sh {element} & done; wait"
     (job / "script").write_text(script)
     (job / "variables").write_text(repr(dict(os.environ)))  # which some systems show to all
     if (reason := switch("hold")) is not None:
@@ -75,12 +82,39 @@ def submit(script: str) -> None:
             )
         (job / "pid").write_text(str(process.pid))
     said = {
-        "pbs": f"{job_id}.server",
+        "pbs": pbs_id(job),
         "sge": job_id,
         "lsf": f"Job <{job_id}> is submitted to default queue <normal>.",
         "htcondor": f"{job_id}.0 - {job_id}.0",
     }
     print(said[SYSTEM])
+
+
+def is_array(job: Path) -> bool:
+    return (job / "element").exists()
+
+
+def pbs_id(job: Path) -> str:
+    return f"{job.name}[].server" if is_array(job) else f"{job.name}.server"
+
+
+def pbs_resources(job: Path) -> dict[str, str]:
+    """Return what a job is granted. Of two requests for a resource, OpenPBS keeps the first."""
+    script = (job / ("element" if is_array(job) else "script")).read_text()
+    granted: dict[str, str] = {}
+    for requests in re.findall(r"(?m)^#PBS -l (\S+)", script):
+        for request in requests.split(","):
+            name, _, value = request.partition("=")
+            granted.setdefault(name, value)
+    return granted
+
+
+def tell_pbs(job: Path, state: str, reason: str) -> None:
+    letter = {"waiting": "Q", "running": "B" if is_array(job) else "R"}[state]
+    print(f"Job Id: {pbs_id(job)}\n    Job_Name = x\n    job_state = {letter}")
+    for name, value in pbs_resources(job).items():
+        print(f"    Resource_List.{name} = {value}")
+    print(f"    comment = {reason[:20]}\n\t{reason[20:]}\n")
 
 
 def run_untrapped(run: str) -> str:
@@ -124,9 +158,7 @@ def status(wanted: list[str]) -> int:  # noqa: C901 - four systems
         state, code = state_of(job)
         reason = (job / "hold").read_text() if (job / "hold").exists() else ""
         if SYSTEM == "pbs" and state != "ended":
-            letter = {"waiting": "Q", "running": "R"}[state]
-            print(f"Job Id: {job.name}.server\n    Job_Name = x\n    job_state = {letter}")
-            print(f"    comment = {reason[:20]}\n\t{reason[20:]}\n")
+            tell_pbs(job, state, reason)
         elif SYSTEM == "sge":
             letters = {"waiting": "qw", "running": "r"}[state]
             print(
@@ -172,7 +204,7 @@ def history(job_id: str) -> int:
     if state != "ended" or switch("lose") is not None:
         return 1
     if SYSTEM == "pbs":
-        print(f"Job Id: {job_id}.server\n    job_state = F\n    Exit_status = {code or 0}\n")
+        print(f"Job Id: {pbs_id(job)}\n    job_state = F\n    Exit_status = {code or 0}\n")
     elif SYSTEM == "sge":
         print(f"{'=' * 62}\nqname        all.q\nfailed       0\nexit_status  {code or 0}")
     elif SYSTEM == "htcondor":
@@ -203,9 +235,9 @@ def send(leader: int, signum: int) -> None:
 
 
 def bare(arguments: list[str]) -> list[str]:
-    return [
-        text.partition(".")[0] for text in arguments if re.fullmatch(r"\d+(\.server)?", text)
-    ]
+    """Return the numbers of the jobs among the arguments. An array needs its brackets."""
+    found = (re.fullmatch(r"(\d+)(\[\])?(\.server)?", text) for text in arguments)
+    return [each[1] for each in found if each and bool(each[2]) == is_array(ROOT / each[1])]
 
 
 def main(name: str, arguments: list[str]) -> int:  # noqa: C901, PLR0912 - one arm a command

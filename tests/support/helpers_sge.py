@@ -33,7 +33,8 @@ scheduler_threads 1
 class SGE(Daemons):
     """A Grid Engine of its own, with a queue ``all.q`` and an environment ``smp``.
 
-    The queue ``closed.q`` lets nothing run; ``spare`` is a second parallel environment.
+    The queue ``closed.q`` lets nothing run; ``spare`` and ``orte`` are further parallel
+    environments.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -95,13 +96,13 @@ class SGE(Daemons):
         scheduler = _but(self.run("qconf", "-ssconf"), **soon)
         self.run("qconf", "-Msconf", self._write("scheduler", scheduler))
         smp = (SHARED / "util" / "resources" / "pe" / "smp").read_text()
-        for name in ("smp", "spare"):
+        for name in ("smp", "spare", "orte"):
             self.run("qconf", "-Ap", self._write(name, _but(smp, pe_name=name)))
         self.start_daemon(DAEMONS[1], SGE_ND="1")
         queue = _but(
             self.run("qconf", "-sq"),
             hostlist="localhost",
-            pe_list="smp spare",
+            pe_list="smp spare orte",
             slots=str(SLOT_COUNT),
             load_thresholds="NONE",  # other tests may keep this host busy
         )

@@ -263,7 +263,9 @@ def test_walltimes(given: str | int, seconds: int) -> None:
         (Slurm(), "12;cluster\n", "12;cluster"),
         (Slurm(), "sbatch: warning\n13\n", "13"),
         (PBS(), "12.server\n", "12.server"),
+        (PBS(), "12[].server\n", "12[].server"),
         (SGE(), "12\n", "12"),
+        (SGE(), "12.1-4:1\n", "12"),
         (LSF(), "Job <12> is submitted to queue <normal>.\n", "12"),
         (HTCondor(), "12.0 - 12.0\n", "12"),
         *((system, "out of order", None) for system in ALL),
@@ -575,3 +577,45 @@ def test_a_job_asks_for_gpus_unless_a_directive_does(
 def test_slurm_tells_which_jobs_wait_in_vain(reason, is_stuck):
     assert Slurm().states(f"7|PENDING|{reason}|short")["7"].is_stuck == is_stuck
     assert not Slurm().states(f"7|PENDING|{reason}|long,short")["7"].is_stuck
+
+
+@pytest.mark.parametrize(
+    ("directive", "replaced"),
+    [
+        ("-l select=2:ncpus=8", {"select"}),
+        ("#PBS -lselect=2", {"select"}),
+        ('-l "walltime=9:00:00"', {"walltime"}),
+        ("-q long -l select=2,place=excl,walltime=9:00:00", {"select", "walltime"}),
+        ("-l min_walltime=1:00:00", set()),
+        ("-v MODE=fast,select=best", set()),
+        ("-q long # -l select=2", set()),
+        ("##PBS -l select=2", set()),
+    ],
+)
+def test_a_directive_replaces_our_request_on_pbs(directive: str, replaced: set[str]) -> None:
+    ours = {"select": "#PBS -l select=1:ncpus=4", "walltime": "#PBS -l walltime=1:00:00"}
+    text = script(PBS(), walltime=3600, directives=[directive])
+    assert directive in text
+    assert {name for name, line in ours.items() if line not in text} == replaced
+
+
+def test_an_array_of_grid_engine_runs_while_any_element_does() -> None:
+    lines = ["job-ID prior name user state", "-----", "9 0.5 x me r", "9 0.0 x me qw"]
+    assert SGE().states("\n".join(lines))["9"].state == "running"
+
+
+@pytest.mark.parametrize(
+    ("records", "exit_code"),
+    [
+        ([("1", 137), ("2", 0)], 137),
+        ([("1", 0), ("2", 0)], 0),
+        # An earlier job has had the same number.
+        ([("undefined", 1), ("1", 0)], 0),
+        ([("1", 1), ("undefined", 0)], 0),
+    ],
+)
+def test_an_array_of_grid_engine_has_failed_if_any_element_has(records, exit_code) -> None:
+    texts = (
+        f"=====\ntaskid  {task}\nfailed  0 \nexit_status  {code} \n" for task, code in records
+    )
+    assert SGE().end("".join(texts)) == Job("ended", "", exit_code)

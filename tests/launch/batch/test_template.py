@@ -62,3 +62,20 @@ def test_data_does_not_become_code(template: str, path: str) -> None:
 
 def test_double_quotes_protect_most_paths() -> None:
     assert fill('ls "${log}"', {"log": "/R&D (old)"}, data=["log"]) == 'ls "/R&D (old)"'
+
+
+def test_the_command_of_ipyparallel_is_refused() -> None:
+    with pytest.raises(ClusterError, match=r"program_and_args.* line with \$\{body\}"):
+        fill("#PBS -o {output_file}\nmpiexec -n {n} {program_and_args}\n", FIELDS)
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "# {program_and_args}\n${body}",
+        "# {program_and_args}\nipenginez",
+        "echo {program_and_args}\n${command}",
+    ],
+)
+def test_the_command_of_ipyparallel_may_stay_beside_another(template: str) -> None:
+    assert fill(template, {"body": "ipenginez", "command": "ipenginez"}).endswith("ipenginez")

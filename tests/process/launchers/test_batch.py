@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -14,6 +15,7 @@ from typing import Any, ClassVar
 import pytest
 from helpers_controllers import ControllerSuite, wait_for
 from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until, wait_until_timeouts_say
+from helpers_manual import activate_environment
 from helpers_variants import extended
 
 from parallelz import Cluster, ClusterError, EngineError, settings
@@ -416,3 +418,38 @@ def test_joblib_does_not_take_the_client_that_reports_a_queued_job(fake, tmp_pat
             result.abort()
     finally:
         cluster.stop_cluster_sync()
+
+
+def test_pbs_grants_the_requests_in_directives(
+    fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fresh_queue(monkeypatch, "pbs", fake)
+    (fake / "hold").write_text("later")
+    directives = ["-l select=1:ncpus=4:mem=3gb", "-l place=excl,walltime=9:00:00"]
+    options = {"walltime": "1:00:00", "directives": directives}
+    jobs = engine_launcher("pbs")(
+        LaunchContext(tmp_path, "", None), 2, launcher_options=options
+    )
+    jobs.start()
+    shown = subprocess.check_output(["qstat", "-f", "1.server"], text=True)
+    jobs.stop()
+    assert "Resource_List.select = 1:ncpus=4:mem=3gb\n" in shown
+    assert "Resource_List.walltime = 9:00:00\n" in shown
+
+
+def test_an_array_of_pbs_is_followed_and_cancelled(
+    fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fresh_queue(monkeypatch, "pbs", fake)
+    activate_environment(monkeypatch)
+    lines = ["#!/bin/sh", "#PBS -J 1-${n}", '#PBS -o "${log}"']
+    options = {"template": "\n".join([*lines, 'ipenginez -n 1 --profile-dir="${profile_dir}"'])}
+    cluster = Cluster(n=2, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options)
+    with cluster as rc:
+        assert sorted(rc[:].apply_sync(os.getenv, "PBS_ARRAY_INDEX")) == ["1", "2"]
+        jobs = cluster.engine_set
+        assert jobs.to_facts().details["jobs"] == "1[].server"
+        assert batch.state_of_jobs(jobs.to_facts()) == "running"
+        jobs.stop()
+        wait_until(rc, lambda: not rc.ids)
+        assert batch.state_of_jobs(jobs.to_facts()) == "ended"

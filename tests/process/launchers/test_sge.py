@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sysconfig
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,9 +12,11 @@ from typing import Any, ClassVar
 
 import pytest
 from helpers_launchers import TIMEOUT_S, LauncherSuite, VariantSuite, wait_until_timeouts_say
+from helpers_manual import job_template
 from helpers_sge import SGE, running_sge
 
 from parallelz import Cluster, ClusterError, EngineError
+from parallelz.launch.batch.engines import state_of_jobs
 from parallelz.launch.cluster_file import cancel_jobs
 
 pytestmark = pytest.mark.service
@@ -137,3 +140,34 @@ def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path, monkeyp
         assert cluster.engine_set.wait(TIMEOUT_S)
     finally:
         cluster.stop_cluster_sync()
+
+
+def test_the_template_of_the_manual_has_variables_and_a_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CONDA_DEFAULT_ENV", "astro")
+    template = job_template("batch.md", "Templates")
+    setup = "echo to the log >&2"
+    with sge_cluster(tmp_path, 2, template=template, walltime=600, setup=setup) as rc:
+        assert rc[:].apply_sync(os.getenv, "CONDA_DEFAULT_ENV") == ["astro"] * 2
+        assert rc[:].apply_sync(os.getenv, "NSLOTS") == ["2"] * 2
+        assert "to the log" in (tmp_path / "log" / "engines-1" / "job-1.log").read_text()
+
+
+def test_the_array_of_the_manual_runs_while_elements_wait_and_is_cancelled(
+    tmp_path: Path,
+) -> None:
+    template = job_template("reference/batch_systems.md", "Job arrays")
+    template = template.replace("~/env/bin", sysconfig.get_path("scripts"))
+    two_at_a_time = template.replace("#$ -o", "#$ -tc 2\n#$ -o")
+    cluster = sge_cluster(tmp_path, 3, template=two_at_a_time)
+    try:
+        with cluster.start_cluster_sync().connect_client_sync() as rc:
+            rc.wait_for_engines(2, timeout=TIMEOUT_S)
+            assert sorted(rc[:].apply_sync(os.getenv, "SGE_TASK_ID")) == ["1", "2"]
+        facts = cluster.engine_set.to_facts()
+        assert state_of_jobs(facts) == "running"
+    finally:
+        cluster.stop_cluster_sync()
+    listed = subprocess.run(["qstat", "-u", "*"], capture_output=True, text=True, check=True)
+    assert facts.details["jobs"] not in [line.split()[0] for line in listed.stdout.splitlines()]
