@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 import time
+import warnings
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -16,6 +19,7 @@ from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 
 from parallelz import (
     AlreadyDisplayedError,
+    AsyncResult,
     Cluster,
     ClusterError,
     ClusterWarning,
@@ -24,7 +28,8 @@ from parallelz import (
     EngineError,
     NoEnginesRegistered,
 )
-from parallelz.client.results import cancelling
+from parallelz.client.magics import cell_watch
+from parallelz.client.results import cancelling, task_group
 
 pytestmark = pytest.mark.service
 
@@ -268,3 +273,73 @@ def test_the_wait_without_a_number_is_for_all_ranks(tmp_path: Path) -> None:
         rc.cluster.restart_engines_sync()  # type: ignore[attr-defined]
         rc.wait_for_engines(timeout=TIMEOUT_S)
         assert rc.ids == [2, 3]
+
+
+def test_a_call_that_fails_on_some_ranks_warns_but_keeps_its_error(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_on(ranks):
+        from mpi4py import MPI
+
+        assert MPI.COMM_WORLD.rank not in ranks, "the mesh is bad"
+
+    monkeypatch.setattr(task_group, "RANKS_WAIT_S", TIMEOUT_S)  # the machine may be busy
+    monkeypatch.setattr(cell_watch, "RANKS_WAIT_S", TIMEOUT_S)
+    advice = "only some MPI ranks.* one call behind.*restart_engines_sync"
+    with running_shell() as shell, Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:
+        calls = [
+            (CompositeError, partial(rc[:].apply_sync, fail_on, [0])),
+            (AlreadyDisplayedError, partial(shell.run_cell_magic, "px", "", "assert mpi_rank")),
+            (
+                CompositeError,
+                partial(shell.run_cell_magic, "px", "--no-stream", "1 / mpi_rank"),
+            ),
+        ]
+        for error, call in calls:
+            with pytest.warns(CorrectnessWarning, match=advice) as caught, pytest.raises(error):
+                call()
+            assert len(caught) == 1
+            with warnings.catch_warnings(action="error"), pytest.raises(error):
+                call()
+            assert re.search(advice, capsys.readouterr().err)
+
+        with warnings.catch_warnings(action="error"):
+            rc[:].apply_sync(fail_on, [])
+            with pytest.raises(CompositeError):
+                rc[:].apply_sync(fail_on, [0, 1])
+            assert rc[:].map_async(lambda x: 1 / x, [0, 1]).get(return_exceptions=True)[1] == 1
+            assert "MPI ranks" not in capsys.readouterr().err
+            assert rc[:].apply_async(fail_on, [0]).get(return_exceptions=True)[1] is None
+
+
+def test_ctrl_c_on_ranks_warns_but_stays_a_keyboard_interrupt(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def press_ctrl_c_in(owner, method):
+        def interrupted(*args, **kwargs):
+            monkeypatch.setattr(owner, method, original)
+            raise KeyboardInterrupt
+
+        original = getattr(owner, method)
+        monkeypatch.setattr(owner, method, interrupted)
+
+    advice = "MPI ranks were interrupted.*restart_engines_sync"
+    with running_shell() as shell, Cluster(n=2, profile_dir=tmp_path, **OPTIONS) as rc:
+        press_ctrl_c_in(AsyncResult, "get")
+        with pytest.warns(CorrectnessWarning, match=advice), pytest.raises(KeyboardInterrupt):
+            rc[:].apply_sync(time.sleep, 600)
+
+        with warnings.catch_warnings(action="error"):
+            press_ctrl_c_in(AsyncResult, "get")
+            with pytest.raises(KeyboardInterrupt):
+                rc[:].apply_sync(time.sleep, 600)
+            assert re.search(advice, capsys.readouterr().err)
+
+            press_ctrl_c_in(cell_watch.CellWatch, "_follow")
+            shell.run_cell_magic("px", "", "import time; time.sleep(600)")
+            assert re.search(advice, capsys.readouterr().err)
+
+            finished = rc[:].apply_async(abs, -1)
+            assert finished.get(TIMEOUT_S) == [1, 1]
+            finished.cancel_soon()
+            assert "MPI ranks" not in capsys.readouterr().err

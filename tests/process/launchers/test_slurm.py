@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 
 import pytest
 from helpers_controllers import ControllerSuite, controller_process, wait_for_end
+from helpers_daemons import need
 from helpers_gate import wait_at
 from helpers_launchers import (
     TIMEOUT_S,
@@ -23,6 +24,7 @@ from helpers_launchers import (
     wait_until,
     wait_until_timeouts_say,
 )
+from helpers_manual import activate_environment, job_template
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 from helpers_warnings import wait_until_warned
 
@@ -482,3 +484,21 @@ def test_the_wait_for_all_engines_reports_a_queued_job_and_ends_with_it(
         with pytest.warns(ClusterWarning, match="only 1 of 2 engines"):  # noqa: PT031
             slurm.run("scancel", *queued)
             arrival.result(TIMEOUT_S)
+
+
+def test_the_mpi_template_of_the_manual_gives_ranks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def total(x: int) -> int:
+        from mpi4py import MPI
+
+        return MPI.COMM_WORLD.allreduce(x)
+
+    pytest.importorskip("mpi4py", reason="mpi4py is not installed")
+    need(("mpiexec",), "openmpi-bin")
+    activate_environment(monkeypatch)
+    monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT", "1")
+    monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1")
+    with slurm_cluster(tmp_path, 2, template=job_template("mpi.md", "In a batch job")) as rc:
+        assert rc[:].apply_async(total, 1).get(TIMEOUT_S) == [2, 2]
+        assert rc[:]["mpi_rank"] == [0, 1]
