@@ -95,3 +95,23 @@ def test_no_task_starts_after_a_quick_checkpoint(tmp_path):
             assert isinstance(second.exception(TIMEOUT_S), EngineError)
             assert not (tmp_path / "begun1").exists()
             job.wait(TIMEOUT_S)
+
+
+def test_a_local_engine_finishes_its_checkpoint_if_the_controller_ends_first(tmp_path):
+    def train():
+        asked = []
+        signal.signal(signal.SIGTERM, lambda *_: asked.append(True))
+        (tmp_path / "training").touch()
+        while not asked:
+            time.sleep(0.05)
+        time.sleep(2.5)
+        (tmp_path / "saved").touch()
+
+    grace = {"Cluster": {"stop_grace_s": TIMEOUT_S}}
+    cluster = Cluster(n=1, profile_dir=tmp_path / "profile", config=grace)
+    with cluster as rc:
+        rc[0].apply_async(train)
+        wait_until(rc, (tmp_path / "training").exists)
+        cluster.controller.signal(signal.SIGTERM)  # as at the time limit of a job
+        assert cluster.engine_set.wait(TIMEOUT_S)
+    assert (tmp_path / "saved").exists()
