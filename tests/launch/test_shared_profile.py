@@ -73,7 +73,7 @@ def test_a_cluster_on_another_host_is_taken_over_only_after_its_death(host, prof
     with cluster_on(host, profile_dir) as process:
         psutil.Process(process.pid).suspend()  # as a batch system suspends a job
         with pytest.raises(
-            ClusterRunning, match=f"log in to {host} and run `ipclusterz stop`,"
+            ClusterRunning, match=f"log in to {host} and run `ipclusterz stop [^`]*`,"
         ):
             cluster_file.establish(profile_dir, "")
         assert read(profile_dir).state_of(None) == "running"

@@ -31,6 +31,7 @@ from parallelz.launch.launcher import EngineSet, Launcher
 from parallelz.protocol.safe_strings import counted
 from parallelz.system.files import open_fd
 from parallelz.system.output import streams
+from parallelz.transport.advice import command_line
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes
 SIGNAL_CHECK_PERIOD_S = 0.5
@@ -99,13 +100,14 @@ def _detach(cluster: Cluster, leave: Callable[[Path], None]) -> None:
 
 def _print_started(cluster: Cluster, engine_count: int, args: argparse.Namespace) -> None:
     common.say(f"Started {_title(cluster.cluster_id)} with {counted(engine_count, 'engine')}")
-    arguments = [f"{name}={text!r}" for name, text in common.cluster_choice(args).items()]
+    choice = common.cluster_choice(args)
+    arguments = [f"{name}={text!r}" for name, text in choice.items()]
     common.say(f"Use it from Python with: parallelz.Client({', '.join(arguments)})")
     if args.host:
-        common.say(f"Show its logs with: ipclusterz logs{common.same_cluster(args)}")
+        common.say(f"Show its logs with: {command_line('logs', **choice)}")
     else:
         common.say(f"Logs are in {settings.log_dir(cluster.profile_dir)}")
-    end = f"ipclusterz stop{common.same_cluster(args)}" if args.daemonize else "Ctrl-C"
+    end = command_line("stop", **choice) if args.daemonize else "Ctrl-C"
     common.say(f"Stop it with: {end}")
 
 

@@ -22,8 +22,8 @@ from parallelz.options.history import POSTGRESQL, is_postgresql, to_store
 from parallelz.options.values import nearest
 from parallelz.protocol.safe_strings import printable
 from parallelz.system.output import streams
-from parallelz.system.processes.own_process import quoted_for_user
 from parallelz.system.processes.process_signals import HANG_UP, receive_signals
+from parallelz.transport.advice import as_flags
 
 DONE, FAILED, MISUSED, ALREADY_STARTED, ALREADY_STOPPED = 0, 1, 2, 10, 11
 INTERRUPTED = 128 + signal.SIGINT
@@ -192,11 +192,9 @@ def site_arguments(args: argparse.Namespace) -> dict[str, Any]:
 def same_cluster(args: argparse.Namespace) -> str:
     """Return the flags with which another command selects the same cluster as `args`.
 
-    For example, ``" --profile=big"`` can be appended to a hint such as "ipclusterz stop".
+    For example, ``" --profile=big"`` can be appended to a hint such as "ipenginez".
     """
-    given = cluster_choice(args)
-    flags = (f"--{name.replace('_', '-')}={text}" for name, text in given.items())
-    return "".join(f" {quoted_for_user(flag)}" for flag in flags)
+    return as_flags(**cluster_choice(args))
 
 
 def end_on_signals() -> None:

@@ -28,6 +28,7 @@ from parallelz.protocol.envelope import (
     with_shared,
 )
 from parallelz.protocol.messages import Hello, Message, Refused, SayHello, Welcome
+from parallelz.transport.advice import explained_refusal
 
 logger = logging.getLogger(__name__)
 
@@ -205,9 +206,10 @@ class LinkEnd(ABC, Generic[M]):
             case SayHello():
                 self.greet()
             case Refused():
-                logger.error(
-                    "the controller refused the %s link: %s", self.link, message.reason
-                )
+                reason = message.reason
+                if self._hello.role != "client":  # a client has the advice in its exception
+                    reason = explained_refusal(reason)
+                logger.error("the controller refused the %s link: %s", self.link, reason)
             case _:
                 pass
 

@@ -77,6 +77,7 @@ class Passage(Protocol):
 
     info: ConnectionInfo
     site_host: str  # the `host` of the client; "" with `sshserver`
+    stop_command: str  # stops the cluster from here; "" with `sshserver`
 
     def close(self) -> None:
         """Close the SSH tunnel or relay, when the client no longer needs the controller."""
@@ -386,7 +387,7 @@ class Tunnel:
     def __init__(self, server: SSHServer, info: ConnectionInfo, timeout_s: float) -> None:
         check_ssh()
         self._server = server
-        self.site_host = ""
+        self.site_host = self.stop_command = ""
         self.directory = Path(tempfile.mkdtemp(prefix="parallelz-ssh-"))
         self._path = self.directory / "controller.sock"
         self._log = self.directory / "ssh.log"

@@ -15,6 +15,7 @@ from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.processes.forks import closed_in_workers
 from parallelz.transport.addresses import LOOPBACK
+from parallelz.transport.advice import command_line
 from parallelz.transport.login.multiplexer import Stream, in_thread
 from parallelz.transport.login.process import LoginRefused
 from parallelz.transport.login.script import Site
@@ -54,6 +55,7 @@ class Relay:
         self.on_end: Callable[[str], object] = lambda _: None
         self._site = site
         self.site_host = site.host
+        self.stop_command = command_line("stop", **site._asdict())
         self._is_closed = threading.Event()
         self._threads: list[threading.Thread] = []
         self._trouble = ""
