@@ -24,7 +24,8 @@ backoff.PAUSE_MIN_S = 0.01
 from parallelz.engine.supervisor.batch_job import lead_job
 leader = lead_job(passes_signals=sys.argv[1] == "passes")
 assert leader == os.getppid()
-signal.signal(signal.SIGUSR1, lambda *_: print("SIGUSR1", flush=True))
+# The handler may run inside the `print` below, which is not reentrant.
+signal.signal(signal.SIGUSR1, lambda *_: os.write(1, b"SIGUSR1\\n"))
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(3))
 print(os.getpid(), flush=True)
 while True:
