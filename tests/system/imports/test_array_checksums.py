@@ -27,3 +27,19 @@ def test_repeated_data_is_read_once(view_of):
 
 def test_a_mapped_buffer_is_not_read():
     assert Checksum(np.frombuffer(mmap.mmap(-1, 1_000_000))).nbytes < 1000
+
+
+def test_an_array_whose_memory_is_its_own_base_is_read():
+    looks = []
+
+    class Memory(bytearray):  # like an array of Cython, as behind a rotation of scipy
+        @property
+        def base(self):
+            looks.append(None)
+            return self if len(looks) < 100 else None  # so that a failure is no endless loop
+
+    array = np.ndarray(3, buffer=Memory(24))
+    before = Checksum(array).value
+    array[0] = 1
+    assert Checksum(array).value != before
+    assert 0 < len(looks) < 100
