@@ -245,3 +245,13 @@ def test_numbers_of_numpy_keep_type_and_value_without_the_pickler(name):
             assert (type(loaded), repr(loaded)) == (type(value), repr(value))
     pickler._pickler = None
     assert pickler.dump(numbers[-1]) == item
+
+
+@pytest.mark.parametrize("length", [2, 10_000])
+def test_arrays_inside_an_array_of_objects_arrive_writable(length: int) -> None:
+    ragged = np.array([np.ones(length), np.ones(length + 1)], dtype=object)
+    (arrived,) = loaded_together([ragged])
+    assert [(len(each), each.flags.writeable) for each in arrived] == [
+        (length, True),
+        (length + 1, True),
+    ]

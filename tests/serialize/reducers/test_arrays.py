@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from parallelz.serialize.fingerprints.values import ValueHasher
 from parallelz.serialize.payload import Payload, dump, load
 from parallelz.serialize.reducers.arrays import has_bare_array, is_left_alone
 
@@ -169,3 +170,17 @@ def test_a_row_keeps_its_padding():
     data = bytes(range(16))
     row = np.frombuffer(data, np.dtype("u1,f8", align=True))[0]
     assert travel(row).tobytes() == data
+
+
+@pytest.mark.parametrize("number", [-9999.0, 3.0])
+def test_a_single_number_keeps_its_mask(number: float) -> None:
+    sent = np.ma.masked_equal(number, -9999.0)
+    assert np.ma.is_masked(travel(sent)) == (number == -9999.0)
+
+
+def test_the_mask_of_a_single_number_changes_its_key_only_if_it_hides_the_number() -> None:
+    plain, valid, hidden = (
+        ValueHasher(repr).digest(np.ma.MaskedArray(3.0, mask), "the item")
+        for mask in (np.ma.nomask, False, True)
+    )
+    assert plain == valid != hidden
