@@ -83,7 +83,8 @@ def _may_have_effect(node: ast.expr) -> bool:
             return _name_of(function) not in _HARMLESS_CALLS
         case ast.Subscript(ctx=ast.Store() | ast.Del()):
             return True
-    return False
+        case _:
+            return False
 
 
 def _name_of(node: ast.expr) -> str:
@@ -91,4 +92,5 @@ def _name_of(node: ast.expr) -> str:
     match node:
         case ast.Name(name) | ast.Attribute(attr=name):
             return name
-    return ""
+        case _:
+            return ""
