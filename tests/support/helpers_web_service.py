@@ -15,9 +15,11 @@ class Handler(BaseHTTPRequestHandler):
         service = self.server
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0)).decode()
         with service.lock:
-            is_up = service.paid < service.credit
-            service.paid += is_up
+            status = service.status_for(self.path) if service.paid < service.credit else 503
+            service.paid += status == 200
             service.after_answer()
+        if status is None:
+            return
         text = f"{self.path} {self.headers.get('Language')} {body}"
         content = json.dumps({"text": text})
         answer = {  # in the shapes of openai and anthropic at once
@@ -32,7 +34,7 @@ class Handler(BaseHTTPRequestHandler):
             "content": [{"type": "text", "text": text}],
         }
         data = json.dumps(answer).encode()
-        self.send_response(200 if is_up else 503)
+        self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(data)))
         self.end_headers()
@@ -45,7 +47,10 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class Service(ThreadingHTTPServer):
-    """`paid` counts its answers. Once that has reached `credit`, it gives the status 503."""
+    """`paid` counts its answers. Once that has reached `credit`, it gives the status 503.
+
+    `status_for` returns the status for a path, or None to break the connection.
+    """
 
     request_queue_size = 128
 
@@ -54,6 +59,7 @@ class Service(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.lock, self.paid, self.credit = threading.Lock(), 0, math.inf
         self.after_answer = lambda: None
+        self.status_for = lambda _: 200
 
     def handle_error(self, *_):  # a killed client
         pass

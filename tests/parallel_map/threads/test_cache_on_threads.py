@@ -4,12 +4,15 @@ import errno
 import gc
 import itertools
 import os
+import platform
 import sys
 import threading
+import time
 import tracemalloc
 import warnings
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,6 +21,7 @@ from helpers_web_service import KEY, OTHER_KEY, defined
 import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
 from parallelz.errors import CannotCache
+from parallelz.parallel_map.threads import caught_errors
 from parallelz.store.result_cache import Shelf
 
 TIMEOUT_S = 60
@@ -112,6 +116,37 @@ def test_imap_keeps_nothing_but_a_key_for_each_item(cached_imap):
     finally:
         tracemalloc.stop()
         results.close()
+
+
+def test_imap_hashes_an_array_again_after_the_loop_has_edited_it(cached_imap):
+    def sums_with(step):
+        array, sums = np.zeros(100_000), []
+        items = [array]
+        for each in cached_imap(np.sum, iter(items), n=1):
+            sums.append(each)
+            if len(sums) == 1:
+                array[0] = step
+                items.append(array)
+        return sums
+
+    assert [sums_with(1), sums_with(2)] == [[0, 1], [0, 2]]
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="keys contain bytecode")
+def test_a_function_keeps_its_key_of_release_0_9(cached_map, monkeypatch):
+    monkeypatch.setattr(platform, "python_version", lambda: "3.11.7")
+    monkeypatch.setattr("parallelz.serialize.modules.program_settings._SETTINGS", {})
+    source = "def ask(x, api_key='a'):\n    'Ask.'\n    return MODEL + x"
+    cached_map(defined(source, MODEL="m")["ask"], "a")
+    names = [each.name for each in Path("cache").glob("*/ask-*")]
+    assert names == ["ask-000000023c7e7413a69e8c4c51b953b6"]
+
+
+def test_code_without_a_module_is_cached(cached_map, capsys):
+    names = {}
+    exec("def double(x): return 2 * x", names)
+    assert cached_map(names["double"], [1]) == cached_map(names["double"], [1]) == [2]
+    assert "Found 1 of 1" in capsys.readouterr().err
 
 
 def test_imap_refuses_an_item_after_the_results_before_it(cached_imap):
@@ -267,6 +302,87 @@ def test_an_edited_document_repeats_one_item(service, script, cached_map, capsys
     assert cached_map(ask, range(20))[7] == "/new None "
     assert service.paid == 21
     assert "Item 7 of ask is not in the cache: 7.txt has changed" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("expression", "is_found"),
+    [
+        ("x['data']", True),
+        ("x.get('data')", True),
+        ("[each['data'] for each in [x]]", True),
+        ("x['data'], len('data')", False),
+        ("x['data'], (lambda: 'data')()", False),
+        ("x.get('folder', 'data')", False),
+    ],
+)
+def test_a_mere_key_names_no_folder(cached_map, capsys, expression, is_found):
+    ask = defined(f"def ask(_):\n    x = dict(data=1)\n    return {expression}")["ask"]
+    Path("data").mkdir()
+    for name in ("monday", "tuesday"):
+        Path("data", name).touch()
+        cached_map(ask, "a")
+    assert ("Found 1 of 1" in capsys.readouterr().err) == is_found
+
+
+def test_a_key_that_is_also_a_folder_still_names_a_variable(cached_map, monkeypatch):
+    read = defined("import os\ndef read(x): return os.environ['STAGE']")["read"]
+    Path("STAGE").mkdir()
+    for stage in ("test", "live"):
+        monkeypatch.setenv("STAGE", stage)
+        assert cached_map(read, [1]) == [stage]
+
+
+def test_a_test_for_a_missing_file_counts(cached_map):
+    has = defined("import os\ndef has(x): return os.path.exists(f'report{x}')")["has"]
+    exists = os.path.exists
+    assert cached_map(has, [1]) == [False]
+    Path("report1").touch()
+    assert cached_map(has, [1]) == [True]
+    assert os.path.exists is exists
+
+
+def test_a_patch_of_exists_stays_in_force(cached_map, monkeypatch):
+    has = defined("import os\ndef has(x): return os.path.exists(f'report{x}')")["has"]
+    assert cached_map(has, [1]) == [False]
+    exists = os.path.exists
+    monkeypatch.setattr(os.path, "exists", lambda path: path == "report2" or exists(path))
+    assert cached_map(has, [2]) == [True]
+
+
+def test_the_next_run_says_first_why_a_result_was_not_stored(cached_map, capsys):
+    source = """
+import pathlib, sys
+def count(x):
+    print("running", file=sys.stderr)
+    tally = pathlib.Path("tally.txt")
+    return tally.write_text(tally.read_text() + x)
+"""
+    Path("tally.txt").write_text("so far: ")
+    for _ in range(2):
+        capsys.readouterr()
+        with pytest.warns(PerformanceWarning, match="tally.txt"):
+            cached_map(defined(source)["count"], "a")
+    assert "could not be stored (tally.txt" in capsys.readouterr().err.partition("running")[0]
+
+
+@pytest.mark.parametrize("memoized", [False, True])
+def test_the_advice_for_a_closure_with_too_many_files_works(cached_map, monkeypatch, memoized):
+    monkeypatch.setattr("parallelz.engine.isolation.observing.REMEMBERED_MAX", 2)
+    source = """
+import functools, pathlib
+def main(memoized):
+    tables = {}
+    def load(x):
+        return tables.setdefault(x, pathlib.Path(f"{x}.txt").read_text())
+    remembered = functools.cache(lambda x: pathlib.Path(f"{x}.txt").read_text())
+    return (lambda x: remembered(x)) if memoized else (lambda x: load(x))
+"""
+    for each in "abcd":
+        Path(f"{each}.txt").write_text(each)
+    with warnings.catch_warnings(record=True, action="always") as said:
+        assert cached_map(defined(source)["main"](memoized), "abcd", n=1) == [*"abcd"]
+    assert any("functools.cache" in str(each.message) for each in said) != memoized
+    assert not (memoized and said)
 
 
 def test_a_function_of_a_library_has_its_files(cached_map):
@@ -601,6 +717,37 @@ def test_a_caught_error_of_the_data_is_stored(service, script, cached_map):
 def test_a_computation_is_not_traced(cached_map):
     source = "import sys\ndef f(x):\n    try: return sys.gettrace()\n    except OSError: pass"
     assert cached_map(defined(source)["f"], [1]) == [None]
+
+
+@untraced
+def test_only_one_thread_at_a_time_sets_its_tracer(script, cached_map, monkeypatch):
+    inside, overlaps = [], []
+
+    def settrace(function):  # Python 3.11 raises an error at an overlap
+        inside.append(function)
+        time.sleep(0.002)
+        overlaps.append(len(inside) > 1)
+        sys.settrace(function)
+        inside.pop()
+
+    monkeypatch.setattr(
+        caught_errors, "sys", SimpleNamespace(**vars(sys) | {"settrace": settrace})
+    )
+    assert None not in cached_map(script(CATCHING["except"])["ask"], "abcdefgh")
+    assert overlaps
+    assert not any(overlaps)
+
+
+@untraced
+def test_a_refused_tracer_is_no_error_of_the_task(script, cached_map, monkeypatch):
+    def settrace(_):
+        raise RuntimeError("Cannot install a trace function")
+
+    monkeypatch.setattr(
+        caught_errors, "sys", SimpleNamespace(**vars(sys) | {"settrace": settrace})
+    )
+    with pytest.warns(CorrectnessWarning, match="cannot see"):
+        assert cached_map(script(CATCHING["except"])["ask"], "a") == ["/a None "]
 
 
 @untraced

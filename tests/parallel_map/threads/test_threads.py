@@ -380,3 +380,11 @@ def test_a_thread_that_cannot_get_its_settings_ends_the_map(monkeypatch):
     monkeypatch.setattr(crew.ThreadSettings, "applied", lambda _: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         tmap(abs, range(9))
+
+
+def test_a_loop_may_append_to_one_of_two_lists():
+    items = [1]
+    for each in timap(max, items, [0] * 9, strict=False):
+        if each < 5:
+            items.append(each + 1)  # noqa: PERF401
+    assert items == [1, 2, 3, 4, 5]

@@ -3,6 +3,7 @@
 import ast
 import enum
 import importlib
+import logging
 import multiprocessing
 import re
 import runpy
@@ -53,6 +54,8 @@ def private_names_in(source, known=()):
     for owner, name in accesses(nodes):
         if owner in imported or (name in known and owner != "self"):
             found.add(name)
+    strings = (node.value for node in nodes if isinstance(node, ast.Constant))
+    found.update(each for each in strings if each in known)  # as in ``vars(module)[name]``
     return found - ALLOWED
 
 
@@ -62,7 +65,14 @@ def test_no_other_module_uses_a_private_interface():
     )
     assert private_names_in(sample, {"_w"}) == {"_signal", "_x", "_y", "_z", "_w"}
     known = {name for _, name in accesses(ast.walk(ast.parse(HOME.read_bytes())))}
-    known -= {"_name", "_state", "_children", "_fd"}  # our own classes have these, too
+    known -= {
+        "_name",
+        "_state",
+        "_children",
+        "_fd",
+        "_cache",
+    }  # our own classes have these, too
+    known -= {"_value2member_map_"}  # `snapshots` only leaves it out
     others = (path for path in HOME.parents[2].rglob("*.py") if path != HOME)
     found = {str(path): private_names_in(path.read_bytes(), known) for path in others}
     assert {path: names for path, names in found.items() if names} == {}
@@ -138,6 +148,31 @@ def test_a_changed_filter_applies_to_a_warning_that_was_shown():
             warnings.filters.insert(0, ("always", None, Warning, None, 0))
             internals.note_changed_filters()
     assert len(shown) == 2
+
+
+def test_a_block_that_records_warnings_is_recognised(monkeypatch):
+    with warnings.catch_warnings(record=True):
+        assert internals.is_recording_warnings(internals.state_of_warnings())
+        with monkeypatch.context() as patch:
+            patch.setattr(warnings, "_showwarnmsg_impl", lambda _: None)
+            assert not internals.is_recording_warnings(internals.state_of_warnings())
+            patch.delattr(warnings, "_showwarnmsg_impl")
+            assert [*internals.state_of_warnings()] == ["filters", "showwarning"]
+
+
+@pytest.mark.parametrize("has_cache", [True, False])
+def test_a_new_level_of_any_logger_is_noticed(has_cache, monkeypatch):
+    assert isinstance(logging.root._cache, dict)
+    logger = logging.getLogger("watched.for.levels")
+    logger.setLevel(logging.INFO)
+    with monkeypatch.context() as patch:
+        if not has_cache:
+            patch.delattr(logging.root, "_cache")
+        levels = internals.watch_log_levels()
+    before = levels()
+    assert levels() == before
+    logger.setLevel(logging.NOTSET)
+    assert levels() != before
 
 
 def test_a_module_is_being_imported_only_while_it_runs(tmp_path, monkeypatch):

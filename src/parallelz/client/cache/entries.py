@@ -73,6 +73,14 @@ def read_located(located: Sequence[Located]) -> list[Stored | str]:
     ]
 
 
+def with_code_uses(report: Report | None, labels: Collection[str]) -> Report | None:
+    """Return a report that also ties its result to these entries of `CallKeys.code_states`."""
+    if not labels:
+        return report
+    report = report or _NO_REPORT
+    return report._replace(uses=report.uses | {(CODE, each): (b"", b"") for each in labels})
+
+
 class Entries:
     """Finds the valid cached results of one function, and stores new ones.
 
@@ -266,14 +274,15 @@ class Entries:
 
     def add(
         self, results: Sequence[tuple[bytes, Context, Stamps, Report | None, Stored]]
-    ) -> None:
+    ) -> list[str]:
         """Store new results in the cache, with the states of the files that their tasks used.
 
         Each entry has the call's key and context, the stamps of its files before the run, the
         engine's report of what the task used, and the pickled result. A result is skipped with
-        a warning if its engine saw other files or variables than the cache sees.
+        a warning if its engine saw other files or variables than the cache sees. Return the
+        reasons for those.
         """
-        here = self.look(waits_for_engine=False)
+        here, refusals = self.look(waits_for_engine=False), list[str]()
         check = _ReportCheck(here)
         asked = (
             check.questions_on(report or _NO_REPORT, stamps)
@@ -322,6 +331,7 @@ class Entries:
                     if self.shelf.find([shared[dropped]]) == [None]:
                         common.append((shared[dropped], (data, ())))
             except CannotCache as error:
+                refusals.append(str(error))
                 self._warn(str(error))
                 continue
             notes = _NOTES + marshal.dumps((self.cwd, shared[dropped], uses), 2)
@@ -329,6 +339,7 @@ class Entries:
         records += programs.marks.items()
         if records:
             self.shelf.add(records, self._name, self._keys.parts, common)
+        return refusals
 
     @functools.cached_property
     def _paths(self) -> set[str]:

@@ -9,7 +9,6 @@ import warnings
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
-from types import BuiltinMethodType
 from typing import Any
 
 from parallelz.engine.isolation.seeding import loaded_torch
@@ -87,8 +86,7 @@ class WarningFilters:
     """
 
     def __init__(self) -> None:
-        names = ("filters", "showwarning", "_showwarnmsg_impl")  # what such a block replaces
-        self._before = {name: getattr(warnings, name) for name in names}
+        self._before = internals.state_of_warnings()
         self._filters: list[Any] = [*warnings.filters]
         self._modules = {*sys.modules.copy()}
         self._was_swapped = False
@@ -123,8 +121,8 @@ class WarningFilters:
         if warnings.filters is self._before["filters"]:
             return False
         has_left = any(each not in warnings.filters for each in self._filters) or (
-            isinstance(self._before["_showwarnmsg_impl"], BuiltinMethodType)  # of a record
-            and not isinstance(vars(warnings)["_showwarnmsg_impl"], BuiltinMethodType)
+            internals.is_recording_warnings(self._before)
+            and not internals.is_recording_warnings(internals.state_of_warnings())
         )
         return has_left or internals.is_saved_by_block(self._before["filters"])
 

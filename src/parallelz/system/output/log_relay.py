@@ -68,12 +68,8 @@ def wanted_levels() -> Wanted | None:
 
 def watch() -> Sequence[Callable[[], object]]:
     """Return cheap functions whose results change when the logging configuration changes."""
-    root: Any = logging.root
     all_handlers = internals.all_log_handlers()
-    # Each `setLevel` empties the cache of all loggers.
-    levels = functools.partial(root._cache.get, None)
-    root._cache.setdefault(None, object())
-    return [root.handlers.__len__, all_handlers.__len__, levels]
+    return [logging.root.handlers.__len__, all_handlers.__len__, internals.watch_log_levels()]
 
 
 def _handlers_for(record: logging.LogRecord) -> Iterator[logging.Handler]:

@@ -215,6 +215,28 @@ def test_the_address_of_a_client_that_tasks_create_counts(
     assert service.paid == 2
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize(
+    ("package", "client", "call"),
+    [
+        ("httpx", "Client(base_url=url, params=query)", "get(x).text"),
+        (
+            "openai",
+            "OpenAI(base_url=url, api_key=key, default_query=query)",
+            "get(x, cast_to=str)",
+        ),
+    ],
+    ids=["httpx", "openai"],
+)
+def test_the_query_of_a_client_counts(service, cached_map, package, client, call):
+    pytest.importorskip(package)
+    source = f"import {package}\nclient = {package}.{client}\ndef ask(x): return client.{call}"
+    for version in ("first", "second"):
+        names = defined(source, url=service.url, key=KEY, query={"version": version})
+        with names["client"]:
+            assert version in cached_map(names["ask"], "a")[0]
+
+
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::DeprecationWarning")
 def test_the_settings_of_a_module_count(service, cached_map, monkeypatch):
     openai = pytest.importorskip("openai")
@@ -383,7 +405,6 @@ def ask(x):
 """
 
 
-@pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 @pytest.mark.parametrize("package", ["httpx", "requests"])
 @pytest.mark.parametrize(
     "source", [CHECKING_THE_STATUS, WITHOUT_A_HANDLER], ids=["except", "if"]
