@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 import parallelz
+from parallelz.client.results.error_text import error_text
 
 pytestmark = pytest.mark.process
 
@@ -32,6 +33,8 @@ def test_an_error_says_that_other_files_may_be_incomplete(run, tmp_path):
     with pytest.raises(ValueError, match="a damaged input") as raised:
         list(run(convert, range(2), n=2, progress=False))
     assert text_of(raised.value).count("may be incomplete") == 1
+    assert error_text(raised.value).endswith("ValueError: a damaged input")
+    assert "may be incomplete" in error_text(raised.value)
 
 
 @pytest.mark.parametrize("run", [parallelz.map, parallelz.imap])
@@ -45,7 +48,7 @@ def test_an_error_that_interrupts_nothing_says_nothing_of_files(run, count, cont
     assert "may be incomplete" not in text_of(raised.value)
 
 
-@pytest.mark.parametrize("place", ["argument", "result"])
+@pytest.mark.parametrize("place", ["argument", "item", "result"])
 def test_an_open_data_set_gets_advice(place):
     class Raster:
         def __reduce__(self):
@@ -53,6 +56,7 @@ def test_an_open_data_set_gets_advice(place):
 
     function, items, context = {
         "argument": (partial(lambda k, raster: k, raster=Raster()), [0], "spawn"),
+        "item": (id, [Raster()], "spawn"),
         "result": (lambda _: Raster(), [0], None),
     }[place]
     with pytest.raises(parallelz.SerializationError) as raised:

@@ -215,6 +215,7 @@ def items_named(depth: int, number_of: Callable[[int, int], int]) -> Iterator[No
         number = number_of(error.call_index, int(place) if place.isdecimal() else 0)
         path = (f"item {number}", *error.path[depth:])
         named = SerializationError(describe_unpicklable(path, error.reason))
+        named.reason = error.reason
         for note in getattr(error, "__notes__", ()):
             named.add_note(note)
         raise named from error.__cause__

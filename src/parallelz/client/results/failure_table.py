@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from parallelz.client.results.task_group import Numbered, TaskRef
 from parallelz.client.wire.pending.submission import Answer
+from parallelz.errors import CUT_FILES_NOTE
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import arguments_text, clip, counted, printable
 from parallelz.protocol.states import ABORTED, FAILED, cause_of, group_failures, is_failure
@@ -143,9 +144,9 @@ def is_item_note(note: str) -> bool:
 
 
 def is_advice_on_map(note: object) -> bool:
-    """Return whether a note says how to get a map's finished results, or to let it go on."""
+    """Return whether a note is about the rest of a map, such as its finished results."""
     is_on_results = isinstance(note, str) and re.match(r"\S+ results? had finished\. ", note)
-    return bool(is_on_results) or note == RETURN_EXCEPTIONS_NOTE
+    return bool(is_on_results) or note in (RETURN_EXCEPTIONS_NOTE, CUT_FILES_NOTE)
 
 
 def failure_line(function: str, items: range | None, answer: Answer) -> str:
