@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from parallelz.client.wire.controller_watch import CHECK_PERIOD_S, NO_RESTART, ControllerWatch
+from parallelz.client.wire.controller_watch import CHECK_PERIOD_S, ControllerWatch
 from parallelz.system.processes import children
 
 NOTE = (
@@ -17,7 +17,7 @@ LAUNCH = "import subprocess, sys; subprocess.run([sys.executable, '-c', *sys.arg
 
 def reasons_after(directory, *checks):
     reasons = []
-    watch = ControllerWatch(directory, reasons.append)
+    watch = ControllerWatch(directory, reasons.append, lambda: "run `stop it`")
     for periods, is_awaited in checks:
         watch.tick(periods * CHECK_PERIOD_S, is_awaited=is_awaited)
     return reasons
@@ -26,7 +26,8 @@ def reasons_after(directory, *checks):
 @pytest.mark.process
 def test_a_client_gives_up_in_a_long_outage_if_both_have_ended(tmp_path):
     subprocess.run([sys.executable, "-c", LAUNCH, NOTE, tmp_path], check=True)
-    assert reasons_after(tmp_path, (0, True), (1, True)) == [NO_RESTART]
+    (reason,) = reasons_after(tmp_path, (0, True), (1, True))
+    assert "To clean up, run `stop it`." in reason
     assert reasons_after(tmp_path, (0, True), (0.5, False), (1, True), (1.5, True)) == []
 
 

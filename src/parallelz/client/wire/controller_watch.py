@@ -11,7 +11,7 @@ from parallelz.transport.controller_pids import have_ended
 CHECK_PERIOD_S = 10.0  # by then, a standby has replaced both a watcher and its controller
 NO_RESTART = (
     "the controller has ended: it was killed or has crashed, and the process that would restart"
-    " it is gone, too. Run `ipclusterz stop`, and start the cluster again"
+    " it is gone, too. To clean up, {how_to_stop}. Then start the cluster again"
 )
 
 
@@ -28,11 +28,19 @@ class ControllerWatch:
         nothing can be checked.
     give_up
         Ends the client's wait. It is called with the reason, for the user.
+    how_to_stop
+        Returns the advice on how to stop this cluster.
     """
 
-    def __init__(self, runtime_dir: Path | None, give_up: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        runtime_dir: Path | None,
+        give_up: Callable[[str], None],
+        how_to_stop: Callable[[], str],
+    ) -> None:
         self._runtime_dir = runtime_dir
         self._give_up = give_up
+        self._how_to_stop = how_to_stop
         self._due_s = math.inf
 
     def tick(self, now_s: float, *, is_awaited: bool) -> float:
@@ -48,5 +56,5 @@ class ControllerWatch:
         elif now_s >= self._due_s:
             self._due_s = now_s + CHECK_PERIOD_S
             if have_ended(self._runtime_dir):
-                self._give_up(NO_RESTART)
+                self._give_up(NO_RESTART.format(how_to_stop=self._how_to_stop()))
         return self._due_s
