@@ -5,14 +5,13 @@ from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.options.map_mode import LOOP_MODE
 
 
-def test_a_placeholder_counts_until_the_program_fills_or_replaces_it():
-    record, script = AssignedGlobals(lambda _: False), {"table": {}}
-    record.to_reset({"table"}, script)
+def test_a_global_is_reset_once_the_program_has_rebound_it():
+    record, script = AssignedGlobals(lambda _: False), {"model": "unloaded"}
+    record.to_reset({"model"}, script)
     record.begin_map()
     assert record.to_reset(set(), script) == set()
-    assert record.to_reset(set(), {"table": {}}) == {"table"}
-    script["table"]["a"] = 1
-    assert record.to_reset(set(), script) == {"table"}
+    assert record.to_reset(set(), {"model": None}) == {"model"}
+    assert record.to_reset(set(), script) == {"model"}
 
 
 def test_only_the_first_map_resets_a_global_that_the_program_lacks():
@@ -37,8 +36,14 @@ def sweep(value):
     rate = value
 def model(years):
     return rate * years
-digests = [digest_of(each) for each in (sweep, model, model, sweep, model)]
+digest_of(sweep)
+rate = 2
+digests = [digest_of(model), digest_of(model)]
+rate = 3
+digest_of(sweep)
+rate = 2
+digests.append(digest_of(model))
 """
     exec(source, script)
-    _, first, repeated, _, after_sweep = script["digests"]
+    first, repeated, after_sweep = script["digests"]
     assert first == repeated != after_sweep

@@ -1,20 +1,15 @@
 """Decides which globals the engines reset to the program's values before a `parallelz.map`.
 
 An engine keeps a global that a task has assigned, as by ``global rate; rate = 3``, and ignores
-the value that later functions bring. But each map must see the script's variables as they are
-when it begins. So it names the globals that its tasks, or those of earlier maps, may assign.
+the value that later functions bring. So each map names the globals that its tasks may assign,
+and those that tasks of earlier maps may have assigned and the program has rebound since.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Set
 
-_PLACEHOLDER_TYPES = (bool, int, float, str, tuple, list, dict, set)
-
-
-def _is_empty(value: object) -> bool:
-    """Return whether a value is a zero or an empty built-in container."""
-    return type(value) in _PLACEHOLDER_TYPES and not value
+_ABSENT, _REBOUND = object(), object()
 
 
 class AssignedGlobals:
@@ -35,7 +30,7 @@ class AssignedGlobals:
     def __init__(self, is_set_on_engines: Callable[[str], bool]) -> None:
         self.map_count = 0
         self._is_set_on_engines = is_set_on_engines
-        # By name: the zero or empty container that the script had at that map, or else None.
+        # By name: the script's value at that map, until the program rebinds it.
         self._of_earlier_maps: dict[str, object] = {}
         self._of_this_map: dict[str, object] = {}
 
@@ -49,18 +44,21 @@ class AssignedGlobals:
         if assigned and not self._of_this_map:
             self.map_count += 1
         for name in assigned:
-            value = script.get(name)
-            self._of_this_map[name] = value if _is_empty(value) else None
+            self._of_this_map[name] = script.get(name, _ABSENT)
         earlier = self._of_earlier_maps
         # Tasks that load a global at its first use need not repeat that for each map.
         own = {name for name in assigned if name in script or name not in earlier}
-        return own | {name for name in earlier if not self._is_kept(name, script.get(name))}
+        return own | {
+            name for name in self._rebound(script) if not self._is_set_on_engines(name)
+        }
 
-    def _is_kept(self, name: str, value: object) -> bool:
-        """Return whether engines keep what an earlier map has assigned, instead of `value`.
+    def _rebound(self, script: Mapping[str, object]) -> list[str]:
+        """Return the globals that the program has rebound since a map last assigned them.
 
-        That is a guess: while the script still has ``table = None`` or ``table = {}``, the
-        earlier map has probably loaded the table for this one.
+        For the others, a task has made the latest assignment, as in the plain loop. It may have
+        loaded a model for this map, while the script still has ``model = "unloaded"``.
         """
-        is_placeholder = value is self._of_earlier_maps[name] and _is_empty(value)
-        return value is None or is_placeholder or self._is_set_on_engines(name)
+        earlier = self._of_earlier_maps
+        names = [name for name in earlier if script.get(name, _ABSENT) is not earlier[name]]
+        earlier.update(dict.fromkeys(names, _REBOUND))  # even if the old value comes back
+        return names
