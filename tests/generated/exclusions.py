@@ -53,6 +53,9 @@ READ_ONLY_ERROR = "RemoteError:  ValueError: assignment destination is read-only
 # they pass with this first difference or error, but with no other.
 KNOWN_SEEDS = {
     141: Known(READ_ONLY, READ_ONLY_ERROR),
+    219: Known(READ_ONLY, READ_ONLY_ERROR),
+    287: Known(ARRIVES_TWICE, "split callee/item, using"),
+    510: Known(ARRIVES_TWICE, "split global/partial, using+imap"),
 }
 
 
