@@ -15,15 +15,17 @@ from types import CodeType
 from parallelz.serialize.modules.files import tree_of
 from parallelz.system.python.ignored_warnings import ignoring
 
-_PRINTING = "print pprint flush getLogger debug info warning error exception critical log"
+_PRINTING = "print pprint flush print_exc format_exc"
+_LOGGING = "getLogger trace debug info success warning error exception critical log"
 _FORMATTING = (
-    "format join strip repr str int float round len sum min max sorted range list dict"
+    "format join strip repr str int float round len sum min max sorted range list dict type"
 )
 _STAMPING = "getpid current_thread get_ident now time ctime perf_counter strftime isoformat"
 _READING = "open load loads read read_text read_bytes"
+_PATHS = "basename exists makedirs mkdir"
 _LOCKING = ("acquire", "release")
 _HARMLESS_CALLS = frozenset(
-    [*_PRINTING.split(), *_FORMATTING.split(), *_STAMPING.split(), *_READING.split(), *_LOCKING]
+    " ".join([_PRINTING, _LOGGING, _FORMATTING, _STAMPING, _READING, _PATHS, *_LOCKING]).split()
 )
 _CONSOLES = ("stdout", "stderr", "tqdm")  # as in ``sys.stdout.write(line)``
 
