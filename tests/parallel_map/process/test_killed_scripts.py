@@ -187,6 +187,27 @@ def test_a_task_gets_one_sigterm_when_its_script_is_killed(tmp_path, case):
     assert (tmp_path / "signals").read_text() == "SIGTERM\n"
 
 
+def test_a_task_sees_that_its_parent_process_was_killed(tmp_path):
+    script = """if True:
+        import multiprocessing, os, signal, time, parallelz
+        from pathlib import Path
+
+        def work(_):
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+            parent = multiprocessing.parent_process()
+            time.sleep(1)  # for the guard to start
+            if parent.is_alive():
+                os.kill(parent.pid, signal.SIGKILL)
+                parent.join()
+                Path("saved").touch()
+            os._exit(0)
+
+        parallelz.map(work, [0], n=1, progress=False)
+    """
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=False)
+    wait_until((tmp_path / "saved").exists)
+
+
 def test_a_script_can_terminate_its_children_and_wait_for_them(tmp_path):
     script = """if True:
         import os, signal, time, parallelz, psutil
