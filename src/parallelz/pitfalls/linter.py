@@ -68,7 +68,7 @@ class Linter:
         self.modules = ModuleVariables(names)
         # Not checked for changed modules, because their maps have brought the changes.
         self._with_changes: LRU[Digest, None] = LRU(DEFINITIONS_MAX)
-        self._names = names
+        self.names = names
         self._surroundings = Surroundings()
         self._parts_set: dict[Digest, set[str]] = {}  # by definition; see `parts_set_by`
         self._looks_left, self._renewal_s = 0, 0.0
@@ -226,8 +226,8 @@ class Linter:
             if len(self._parts_set) >= DEFINITIONS_MAX:
                 self._parts_set.clear()
             parts = self._parts_set[definition.digest] = {*findings_of(parts_set_by, function)}
-        if words := self._names.words_of_cells:
-            self._names.words_of_cells = set()
+        if words := self.names.words_of_cells:
+            self.names.words_of_cells = set()
             self._surroundings.note_set(parts_set_with(words))
         _warn(findings_of(self._surroundings.check, definition.name, function, parts))
 

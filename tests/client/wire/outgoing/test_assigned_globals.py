@@ -1,5 +1,7 @@
 """Which globals a map resets, because tasks may have assigned them."""
 
+import weakref
+
 from parallelz.client.wire.outgoing.assigned_globals import AssignedGlobals
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.options.map_mode import LOOP_MODE
@@ -11,6 +13,19 @@ def test_a_global_is_reset_once_the_program_has_rebound_it():
     record.begin_map()
     assert record.to_reset(set(), script) == set()
     assert record.to_reset(set(), {"model": None}) == {"model"}
+    assert record.to_reset(set(), script) == {"model"}
+
+
+def test_the_program_can_free_the_value_that_it_had():
+    class Model:
+        pass
+
+    record, script = AssignedGlobals(lambda _: False), {"model": Model()}
+    model = weakref.ref(script["model"])
+    record.to_reset({"model"}, script)
+    script["model"] = None
+    assert model() is None
+    record.begin_map()
     assert record.to_reset(set(), script) == {"model"}
 
 

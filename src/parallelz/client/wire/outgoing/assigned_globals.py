@@ -7,9 +7,21 @@ and those that tasks of earlier maps may have assigned and the program has rebou
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Mapping, Set
 
 _ABSENT, _REBOUND = object(), object()
+
+_Reference = Callable[[], object]
+
+
+def _reference_to(value: object) -> _Reference:
+    """Return a reference that lets the program free an array or a model, as by ``del``."""
+    try:
+        weak = weakref.ref(value)
+    except TypeError:  # such as a number or a list
+        return lambda: value
+    return lambda: _REBOUND if (found := weak()) is None else found
 
 
 class AssignedGlobals:
@@ -31,8 +43,8 @@ class AssignedGlobals:
         self.map_count = 0
         self._is_set_on_engines = is_set_on_engines
         # By name: the script's value at that map, until the program rebinds it.
-        self._of_earlier_maps: dict[str, object] = {}
-        self._of_this_map: dict[str, object] = {}
+        self._of_earlier_maps: dict[str, _Reference] = {}
+        self._of_this_map: dict[str, _Reference] = {}
 
     def begin_map(self) -> None:
         """Count all that was assigned so far as the work of earlier maps."""
@@ -44,7 +56,7 @@ class AssignedGlobals:
         if assigned and not self._of_this_map:
             self.map_count += 1
         for name in assigned:
-            self._of_this_map[name] = script.get(name, _ABSENT)
+            self._of_this_map[name] = _reference_to(script.get(name, _ABSENT))
         earlier = self._of_earlier_maps
         # Tasks that load a global at its first use need not repeat that for each map.
         own = {name for name in assigned if name in script or name not in earlier}
@@ -59,6 +71,6 @@ class AssignedGlobals:
         loaded a model for this map, while the script still has ``model = "unloaded"``.
         """
         earlier = self._of_earlier_maps
-        names = [name for name in earlier if script.get(name, _ABSENT) is not earlier[name]]
-        earlier.update(dict.fromkeys(names, _REBOUND))  # even if the old value comes back
+        names = [name for name in earlier if script.get(name, _ABSENT) is not earlier[name]()]
+        earlier.update(dict.fromkeys(names, lambda: _REBOUND))  # even if the old value returns
         return names
