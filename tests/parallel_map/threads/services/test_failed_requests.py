@@ -135,6 +135,20 @@ def ask(x):
     assert cached_map(ask, ["/a"]) == cached_map(ask, ["/a"]) == ["/a None "]
 
 
+def test_a_made_up_request_as_from_litellm_is_no_outage(service, cached_map):
+    source = """
+def ask(x):
+    while (response := httpx.get(url + x)).is_error:
+        response.request = httpx.Request("POST", url + "/made-up")
+        httpx.Response(429, request=response.request)
+    return response.json()["text"]
+"""
+    ask = defined(source, url=service.url, httpx=pytest.importorskip("httpx"))["ask"]
+    statuses = iter([429, 200])
+    service.status_for = lambda _: next(statuses)
+    assert cached_map(ask, ["/a"]) == cached_map(ask, ["/a"]) == ["/a None "]
+
+
 @pytest.mark.skipif(sys.gettrace() is not None, reason="needs the tracing of Python")
 def test_an_error_that_stays_in_a_task_of_asyncio_is_seen(service, cached_map):
     source = """
