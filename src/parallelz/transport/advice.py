@@ -50,12 +50,15 @@ def _profile_flag(profile_dir: Path) -> dict[str, str]:
     return {"profile_dir": str(profile_dir)}
 
 
-def how_to_stop(info: ConnectionInfo, origin: str) -> str:
+def how_to_stop(info: ConnectionInfo, origin: str, remote_command: str = "") -> str:
     """Return how to stop the cluster of a client, as a phrase that begins with "run".
 
     `origin` is where the client has found `info`. It shows the profile only if it is the
-    cluster's own connection file, and not a copy or an address.
+    cluster's own connection file, and not a copy or an address. A client with ``host=`` knows
+    the `remote_command` instead.
     """
+    if remote_command:
+        return f"run `{remote_command}`"
     profile_dir = Path(origin).absolute().parent.parent
     own_file = settings.connection_file(profile_dir, info.cluster_id, "client")
     is_in_profile = own_file == Path(origin).absolute()
