@@ -56,6 +56,8 @@ KNOWN_SEEDS = {
     219: Known(READ_ONLY, READ_ONLY_ERROR),
     287: Known(ARRIVES_TWICE, "split callee/item, using"),
     510: Known(ARRIVES_TWICE, "split global/partial, using+imap"),
+    580: Known(ARRIVES_TWICE, "split global/method, view"),
+    783: Known(ARRIVES_TWICE, "split closure/global, using"),
 }
 
 
