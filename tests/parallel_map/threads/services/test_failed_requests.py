@@ -5,6 +5,7 @@ import itertools
 import subprocess
 import sys
 import warnings
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -326,6 +327,25 @@ def test_a_library_that_lacks_a_name_gets_a_warning(cached_map, asking, unwrappe
     with pytest.warns(CorrectnessWarning, match=text) as said:
         assert len(cached_map(ask, [["/a"], ["/b"]])) == 2
     assert len(said) == 1
+
+
+@pytest.mark.parametrize(
+    ("package", "version", "missing"),
+    [
+        ("httpx", "0.13.3", []),
+        ("httpx", "0.14.0", ["httpx._models.Response.request"]),
+        ("httpx2", "0.13.3", ["httpx2._models.Response.request"]),
+    ],
+)
+def test_only_the_httpx_of_googletrans_may_lack_a_name(monkeypatch, package, version, missing):
+    class Response:
+        def __init__(self, request):
+            self.request = request
+
+    monkeypatch.setitem(sys.modules, package, SimpleNamespace(__version__=version))
+    monkeypatch.setitem(sys.modules, f"{package}._models", SimpleNamespace(Response=Response))
+    assert internals.wrap_response_makers(package, failed_requests._WRAPPERS) == missing
+    assert Response.__init__ in internals._wrappers
 
 
 def test_a_stub_of_a_library_gets_no_warning(cached_map, monkeypatch):
