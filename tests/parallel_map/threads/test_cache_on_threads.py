@@ -304,32 +304,20 @@ def test_an_edited_document_repeats_one_item(service, script, cached_map, capsys
     assert "Item 7 of ask is not in the cache: 7.txt has changed" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    ("expression", "is_found"),
-    [
-        ("x['data']", True),
-        ("x.get('data')", True),
-        ("[each['data'] for each in [x]]", True),
-        ("x['data'], len('data')", False),
-        ("x['data'], (lambda: 'data')()", False),
-        ("x.get('folder', 'data')", False),
-    ],
-)
-def test_a_mere_key_names_no_folder(cached_map, capsys, expression, is_found):
-    ask = defined(f"def ask(_):\n    x = dict(data=1)\n    return {expression}")["ask"]
+def test_a_key_may_name_a_folder_that_compiled_code_reads(cached_map, capsys):
+    # The cache would not see RDKit open a file in the folder that the settings name.
+    source = """
+import json, pathlib
+def folder_for(_):
+    return json.loads(pathlib.Path("settings.json").read_text())["data"]
+"""
+    folder_for = defined(source)["folder_for"]
+    Path("settings.json").write_text('{"data": "data"}')
     Path("data").mkdir()
     for name in ("monday", "tuesday"):
         Path("data", name).touch()
-        cached_map(ask, "a")
-    assert ("Found 1 of 1" in capsys.readouterr().err) == is_found
-
-
-def test_a_key_that_is_also_a_folder_still_names_a_variable(cached_map, monkeypatch):
-    read = defined("import os\ndef read(x): return os.environ['STAGE']")["read"]
-    Path("STAGE").mkdir()
-    for stage in ("test", "live"):
-        monkeypatch.setenv("STAGE", stage)
-        assert cached_map(read, [1]) == [stage]
+        assert cached_map(folder_for, "a") == ["data"]
+    assert "a file in data has changed" in capsys.readouterr().err
 
 
 def test_a_test_for_a_missing_file_counts(cached_map):
