@@ -199,6 +199,7 @@ def test_a_task_sees_that_its_parent_process_was_killed(tmp_path):
             if parent.is_alive():
                 os.kill(parent.pid, signal.SIGKILL)
                 parent.join()
+                os.read(parent.sentinel, 1)  # a watchdog may wait like this, too
                 Path("saved").touch()
             os._exit(0)
 

@@ -27,7 +27,7 @@ SWITCH_VARIABLE = "_PARALLELZ_NO_BARE_FORKS"
 
 FILES_PER_WORKER = 6
 OTHER_FILES_COUNT = 256  # at least, for the program, the map, and the readers of `Lifelines`
-FILES_OF_MAP = 12  # such as those of its dealer, guard and drain
+FILES_OF_MAP = 14  # such as those of its dealer, guard and drain
 
 _CLUSTER_WORDS = {
     "Client",  # `Client()` in a task should reach the other workers
