@@ -37,6 +37,7 @@ from parallelz.protocol.messages import (
     RunBatch,
     RunTask,
     ShutdownEngines,
+    StopEngine,
     SubmitDirect,
     SubmitMap,
     SubmitTask,
@@ -171,6 +172,17 @@ def test_cause_of_a_death_is_waited_for_also_if_the_supervisor_joins_after_it() 
             supervisor.wait_for(Welcome)
             supervisor.say(EngineDied(SessionId(engine.session_id), "exit code 7"), "control")
             assert client.wait_for(EngineLeft).cause == "exit code 7"
+
+
+def test_an_engine_stops_itself_if_its_supervisor_cannot_be_told() -> None:
+    with (
+        running_controller() as secrets,
+        contextlib.closing(RawPeer(secrets, "client")) as client,
+        contextlib.closing(RawPeer(secrets, "engine", is_supervised=True)) as engine,
+    ):
+        client.wait_for(EngineJoined)
+        client.say(ShutdownEngines(1, [], hub=True), "control")
+        assert not engine.wait_for(StopEngine).is_for_all
 
 
 def test_an_engine_is_replaced_by_a_supervisor_that_joins_after_the_request() -> None:

@@ -456,7 +456,10 @@ class Controller:
         reason = f"the controller has ended: {self._stop_reason}"
         for session in list(self._sessions.by_id.values()):
             if session.role in ("engine", "supervisor", "depot"):
-                session.control.put(StopEngine(reason, is_for_all=True))
+                # An engine leaves its end to its supervisor only if that gets the order, too.
+                supervisor = self._sessions.supervisor_of(session)
+                is_told = supervisor is not None and supervisor.control.routing_id is not None
+                session.control.put(StopEngine(reason, is_for_all=is_told))
             elif session.role == "client":
                 for link in session.links:  # on both links, after everything sent earlier
                     link.put(Goodbye(self._stop_reason))
