@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from helpers_launchers import wait_for_supervisor
 
 from parallelz import Client, Cluster, ClusterError, ClusterWarning, EngineError
 from parallelz.client import all_engines
@@ -98,6 +99,7 @@ def test_an_engine_that_was_told_to_end_is_not_missed(start: Start, gate: Path, 
     gate.touch()
     rc = start(engine_timeout=10 * TIMEOUT_S)
     rc.wait_for_engines(timeout=TIMEOUT_S)
+    wait_for_supervisor(rc, 1)
     end(rc, [1])
     assert rc.connection.wait(lambda: len(rc.connection.ledger.engines) == 1, TIMEOUT_S)
     with rc.cluster.connect_client_sync() as later:

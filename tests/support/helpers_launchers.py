@@ -16,6 +16,7 @@ import pytest
 from helpers_processes import children_of, words_of
 
 from parallelz import Client, Cluster, CompositeError, EngineError
+from parallelz.protocol.messages import AskStacks
 from parallelz.system.processes.pids import process_started
 
 TIMEOUT_S = 60
@@ -27,6 +28,19 @@ def wait_until(rc: Client, is_so: Callable[[], bool]) -> None:
     while not is_so():
         assert time.monotonic() < give_up_s
         rc.connection.wait(is_so, 0.2)
+
+
+def wait_for_supervisor(rc: Client, engine_id: int) -> None:
+    """Wait until the controller knows an engine's supervisor, which may join after it."""
+
+    def answers() -> bool:
+        try:
+            rc.connection.answer_to(lambda k: AskStacks(k, engine_id, from_outside=True))
+        except EngineError:
+            return False
+        return True
+
+    wait_until(rc, answers)
 
 
 def wait_until_timeouts_say(cluster: Cluster, why: str) -> None:

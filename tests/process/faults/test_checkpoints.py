@@ -8,7 +8,7 @@ import sys
 import time
 
 import pytest
-from helpers_launchers import TIMEOUT_S, wait_until
+from helpers_launchers import TIMEOUT_S, wait_for_supervisor, wait_until
 
 from parallelz import Cluster, EngineError, TaskAborted
 
@@ -110,6 +110,7 @@ def test_a_local_engine_finishes_its_checkpoint_if_the_controller_ends_first(tmp
     grace = {"Cluster": {"stop_grace_s": TIMEOUT_S}}
     cluster = Cluster(n=1, profile_dir=tmp_path / "profile", config=grace)
     with cluster as rc:
+        wait_for_supervisor(rc, 0)
         rc[0].apply_async(train)
         wait_until(rc, (tmp_path / "training").exists)
         cluster.controller.signal(signal.SIGTERM)  # as at the time limit of a job
