@@ -24,6 +24,7 @@ class Sentence(NamedTuple):
 
 ARRIVES_TWICE = Sentence("limits.md", "One object can arrive as two")
 READ_ONLY = Sentence("limits.md", "global arrays are read-only")
+KEEPS_ASSIGNED = Sentence("limits.md", "keep that value until you assign another object")
 SENTENCES = {
     # The oracle drops these maps. Each name is a function below.
     "shares_on_threads": Sentence("threads.md", "Tasks then share your own objects"),
@@ -52,12 +53,18 @@ READ_ONLY_ERROR = "RemoteError:  ValueError: assignment destination is read-only
 # The manual allows what these programs do, but no function below foresees it. They run, and
 # they pass with this first difference or error, but with no other.
 KNOWN_SEEDS = {
+    50: Known(ARRIVES_TWICE, "split class/global, using+imap"),
+    87: Known(KEEPS_ASSIGNED, "value global, using+cache"),
     141: Known(READ_ONLY, READ_ONLY_ERROR),
     219: Known(READ_ONLY, READ_ONLY_ERROR),
     287: Known(ARRIVES_TWICE, "split callee/item, using"),
     510: Known(ARRIVES_TWICE, "split global/partial, using+imap"),
     580: Known(ARRIVES_TWICE, "split global/method, view"),
     783: Known(ARRIVES_TWICE, "split closure/global, using"),
+    892: Known(
+        KEEPS_ASSIGNED, "RemoteError:  AttributeError: 'int' object has no attribute 'n'"
+    ),
+    938: Known(READ_ONLY, READ_ONLY_ERROR),
 }
 
 
