@@ -48,7 +48,9 @@ def test_an_error_that_interrupts_nothing_says_nothing_of_files(run, count, cont
     assert "may be incomplete" not in text_of(raised.value)
 
 
-@pytest.mark.parametrize("place", ["argument", "item", "result"])
+@pytest.mark.parametrize(
+    "place", ["argument", "item", pytest.param("result", marks=pytest.mark.forks)]
+)
 def test_an_open_data_set_gets_advice(place):
     class Raster:
         def __reduce__(self):
