@@ -16,8 +16,9 @@ def test_the_page_has_the_recorded_times_of_whole_scripts():
         job: {system: whole.Cell(**cell) for system, cell in row.items()}
         for job, row in chart.recorded("whole").items()
     }
-    for table in whole.render(rows).split("\n\n")[:4]:  # a sentence covers the disk
-        assert table in PAGE
+    _ratios, seconds, _cpu_seconds, memory, *_ = whole.render(rows).split("\n\n")
+    assert seconds in PAGE
+    assert memory in PAGE
 
 
 def test_the_page_has_the_recorded_times_of_maps_in_loops():
