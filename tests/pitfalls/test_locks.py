@@ -113,6 +113,12 @@ def test_locked_lines_get_a_warning_unless_they_only_print_or_read(body, functio
     assert len([*check_locks(function_of(body))]) == (body in EFFECTS)
 
 
+@pytest.mark.parametrize(("line", "count"), [("print(k)", 0), ("zipped.writestr(k, '')", 1)])
+def test_a_helper_is_judged_by_its_own_lines(line, count, function_of):
+    head = HEAD.replace("def f(k):", f"def say(k): {line}\ndef f(k):")
+    assert len([*check_locks(function_of("with lock: say(k)", head=head))]) == count
+
+
 def test_a_decorated_function_is_found_in_its_source(function_of):
     head = HEAD.replace("def f(k):", "@(lambda function: function)\ndef f(k):")
     assert [*check_locks(function_of("with lock: save(k)", head=head))]

@@ -1,7 +1,8 @@
 """Reads from source code whether the lines under a lock may change a file or a table.
 
 Code does not show whether a call reaches a file. So each call counts, as in
-``with lock: archive.writestr(name, data)``, unless it is known to be harmless.
+``with lock: archive.writestr(name, data)``, unless it is known to be harmless. A helper in the
+user's code, such as a `say` that prints, is judged by its own lines.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ import ast
 import functools
 import linecache
 from collections.abc import Iterator
-from types import CodeType
+from types import CodeType, FunctionType
 
 from parallelz.serialize.modules.files import tree_of
+from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.python.ignored_warnings import ignoring
 
 _PRINTING = "print pprint flush print_exc format_exc"
@@ -30,17 +32,31 @@ _HARMLESS_CALLS = frozenset(
 _CONSOLES = ("stdout", "stderr", "tqdm")  # as in ``sys.stdout.write(line)``
 
 
-def effects_under(code: CodeType, locks: set[str]) -> Iterator[ast.expr]:
+def effects_under(function: FunctionType, locks: set[str]) -> Iterator[ast.expr]:
     """Yield the expressions that may have an effect while one of `locks` is held.
 
     `locks` are names of variables or attributes. Without source code, nothing is yielded.
     """
-    if (definition := _definition_of(code)) is None:
+    if (definition := _definition_of(function.__code__)) is None:
         return
     locked = {number for lines in _locked_lines(definition, locks) for number in lines}
-    for node in ast.walk(definition):
-        if isinstance(node, ast.expr) and node.lineno in locked and _may_have_effect(node):
+    for node in _effects_in(definition):
+        if node.lineno in locked and not _calls_harmless_helper(node, function):
             yield node
+
+
+def _effects_in(definition: ast.AST) -> list[ast.expr]:
+    return [k for k in ast.walk(definition) if isinstance(k, ast.expr) and _may_have_effect(k)]
+
+
+def _calls_harmless_helper(node: ast.expr, caller: FunctionType) -> bool:
+    if not (isinstance(node, ast.Call) and isinstance(node.func, ast.Name)):
+        return False
+    helper = caller.__globals__.get(node.func.id)
+    if type(helper) is not FunctionType or not is_own(helper.__globals__.get("__name__")):
+        return False
+    definition = _definition_of(helper.__code__)
+    return definition is not None and not _effects_in(definition)
 
 
 def _definition_of(code: CodeType) -> ast.AST | None:
