@@ -1,5 +1,6 @@
-"""Hide the special folders of Linux, which Wine shows on drive Z:, from Python for Windows."""
+"""Hide the special folders of Linux on drive Z:, and what Wine lacks, from Python."""
 
+import _winapi
 import errno
 import os
 import re
@@ -14,3 +15,4 @@ def _hide(event: str, args: tuple[object, ...]) -> None:
 
 
 sys.addaudithook(_hide)
+vars(_winapi).pop("CopyFile2", None)  # it crashes Wine 8; `shutil` then copies by itself
