@@ -135,11 +135,12 @@ def has_view(task: Task) -> bool:
 def has_global_in_class(task: Task) -> bool:
     """A global is also inside the value of a class variable.
 
-    A class variable that is itself a global keeps its identity, unless the task also reads an
-    instance of that class.
+    A class variable that is itself a global keeps its identity on new workers, unless the task
+    also reads an instance of that class.
     """
     in_class = [(label, value) for label, value in task.reach if home_of(label) == "class"]
-    if not any(type(value).__name__ == "Model" for _, value in task.reach):
+    has_instance = any(type(value).__name__ == "Model" for _, value in task.reach)
+    if not task.has_kept_engines and not has_instance:
         in_globals = task.in_homes("global")
         linked = tuple(
             label

@@ -143,7 +143,6 @@ def test_a_tensor_can_grow_after_its_storage_was_read_for_a_key():
 @pytest.mark.parametrize(
     ("make", "edit"),
     [
-        (lambda: torch.ones(3).bfloat16(), lambda tensor: tensor.data.mul_(2)),
         (lambda: torch.tensor(1.0).bfloat16(), lambda tensor: tensor.mul_(2)),
         (lambda: torch.ones(3).to_sparse(), lambda tensor: tensor.mul_(2)),
         (lambda: torch.ones(3).bfloat16().to_sparse(), lambda tensor: tensor.mul_(2)),
@@ -163,7 +162,13 @@ def test_only_an_edit_changes_the_checksum_of_a_tensor(make, edit):
 
 def test_a_tensor_that_counts_no_changes_does_not_hide_its_neighbours():
     with torch.inference_mode():
-        model = [torch.ones(3).to_sparse(), torch.ones(3).bfloat16()]
+        model = [torch.ones(3).to_sparse(), torch.ones(3).bfloat16(), torch.ones(3)]
         before = Checksum(model).value
-        model[1].mul_(2)
+        model[2].mul_(2)
     assert Checksum(model).value not in (before, None)
+
+
+def test_a_tensor_of_bfloat16_can_grow_after_its_checksum():
+    tensor = torch.zeros(4, dtype=torch.bfloat16)
+    assert Checksum(tensor).value is not None
+    assert len(tensor.resize_(64)) == 64

@@ -108,18 +108,15 @@ def test_a_map_keeps_what_a_direct_view_has_assigned_after_a_sweep(script):
     """)
 
 
-def test_a_class_variable_stays_one_object_with_its_global(script):
+def test_a_class_keeps_what_tasks_have_counted_in_one_of_their_globals(script):
     script("""
-        class World:
-            food = 0
+        world = {"size": 3, "steps": 0}
         class Agent:
-            def meal(self):
-                return 10 * self.world.food
-        Agent.world = world = World()
-        def feed(amount):
-            world.food = amount
-            return Agent().meal()
-        assert [each(feed) for _ in range(3)] == [[10, 20]] * 3
+            home = world
+        def step(_):
+            Agent.home["steps"] += world["size"]
+            return Agent.home["steps"]
+        assert [each(step) for _ in range(2)] == [[3, 6], [9, 12]]
     """)
 
 

@@ -136,6 +136,14 @@ def ask(x):
     assert cached_map(ask, ["/a"]) == cached_map(ask, ["/a"]) == ["/a None "]
 
 
+@pytest.mark.parametrize("path", ["", "/a", "/a b?page=1"])
+def test_a_success_after_a_dropped_connection_is_stored(service, cached_map, asking, path):
+    ask, statuses = asking("urllib3"), iter([None, 200])
+    service.status_for = lambda _: next(statuses)
+    assert cached_map(ask, [[path]]) == cached_map(ask, [[path]])
+    assert next(statuses, "no more") == "no more"
+
+
 def test_a_made_up_request_as_from_litellm_is_no_outage(service, cached_map):
     source = """
 def ask(x):

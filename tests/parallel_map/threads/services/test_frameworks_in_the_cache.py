@@ -7,6 +7,7 @@ import sysconfig
 from importlib.util import find_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
+from unittest import mock
 
 import pytest
 from helpers_web_service import KEY, OTHER_KEY, defined
@@ -103,10 +104,7 @@ def test_a_script_pays_for_each_setting_once(cost_of_script, package, source, co
 
 @pytest.mark.parametrize("first", [None, {}])
 @pytest.mark.parametrize("second", [None, {}])
-@pytest.mark.parametrize("is_of_release_0_9", [False, True])
-def test_empty_settings_of_openai_lose_no_result(
-    cached_map, monkeypatch, capsys, first, second, is_of_release_0_9
-):
+def test_empty_settings_of_openai_lose_no_result(cached_map, monkeypatch, capsys, first, second):
     openai = pytest.importorskip("openai")
     ask = defined("def ask(x): return openai.__name__", openai=openai)["ask"]
 
@@ -115,12 +113,12 @@ def test_empty_settings_of_openai_lose_no_result(
             monkeypatch.setattr(openai, name, copy.copy(empty))
         cached_map(ask, "a")
 
-    with monkeypatch.context() as patch:
-        if is_of_release_0_9:
-            patch.setattr(cached, "FILLED_BY_USE", ())
-        run_with(first)
+    run_with(first)
+    reading = mock.Mock(wraps=cached.CallKeys)
+    monkeypatch.setattr(cached, "CallKeys", reading)
     run_with(second)
     assert "Found 1 of 1" in capsys.readouterr().err
+    assert reading.call_count == (1 if first == second else 2)  # its globals may be large
 
 
 @pytest.fixture
