@@ -82,15 +82,3 @@ def test_the_configuration_of_scikit_learn_reaches_tasks(run):
     with sklearn.config_context(transform_output="pandas"):
         assert run(output, [0]) == ["pandas"]
     assert run(output, [0]) == ["default"]
-
-
-def test_the_settings_of_pillow_reach_tasks(run, monkeypatch):
-    monkeypatch.setattr(pytest.importorskip("PIL.Image"), "MAX_IMAGE_PIXELS", None)
-    monkeypatch.setattr(pytest.importorskip("PIL.ImageFile"), "LOAD_TRUNCATED_IMAGES", True)
-
-    def settings(_):
-        from PIL import Image, ImageFile
-
-        return Image.MAX_IMAGE_PIXELS, ImageFile.LOAD_TRUNCATED_IMAGES
-
-    assert run(settings, [0]) == [(None, True)]

@@ -26,8 +26,7 @@ SWITCH_VARIABLE = "_PARALLELZ_NO_BARE_FORKS"
 """Private: tests set this, to run the same maps and scripts on a forked cluster."""
 
 FILES_PER_WORKER = 6
-OTHER_FILES_COUNT = 256  # at least, for the program, the map, and the readers of `Lifelines`
-FILES_OF_MAP = 14  # such as those of its dealer, guard and drain
+OTHER_FILES_COUNT = 256
 
 _CLUSTER_WORDS = {
     "Client",  # `Client()` in a task should reach the other workers
@@ -73,13 +72,11 @@ def _lack_of_files(worker_count: int) -> str:
     Each such worker needs several open files for its results and output. With a reason, such as
     "the size of files is limited", the map runs on a cluster instead.
     """
-    descriptors = open_descriptors()
-    if not descriptors >= {0, 1, 2}:  # the files of the workers would get these numbers
+    if not open_descriptors() >= {0, 1, 2}:  # the files of the workers would get these numbers
         return "a standard stream is closed"
     if has_file_size_limit():
         return "the size of files is limited"
-    other_count = max(OTHER_FILES_COUNT, len(descriptors) + FILES_OF_MAP + worker_count)
-    if FILES_PER_WORKER * worker_count + other_count > open_files_max():
+    if FILES_PER_WORKER * worker_count + OTHER_FILES_COUNT > open_files_max():
         return "the program may not open enough files"
     return ""
 

@@ -22,7 +22,7 @@ from parallelz.parallel_map.bare.collector import Collector
 from parallelz.parallel_map.bare.dealer import Dealer
 from parallelz.parallel_map.bare.display import PERIOD_S, Display
 from parallelz.parallel_map.bare.late_imports import import_noted
-from parallelz.parallel_map.bare.processes import GRACE_S, Child, Guard, Lifelines, programs_of
+from parallelz.parallel_map.bare.processes import GRACE_S, Child, Guard, programs_of
 from parallelz.parallel_map.bare.task_data import NeedsCluster, TaskData
 from parallelz.parallel_map.bare.worker import Job
 from parallelz.parallel_map.destination import Destination
@@ -213,7 +213,6 @@ class _Run:
         self._deadlocks = DeadlockWatch(job.resources, own_thread_count=0)
         self._since_s = descendants.clock() - descendants.tick_s()
         self._owner = os.urandom(8).hex()
-        self._lifelines = Lifelines()
         self._guard = Guard(job, self._owner, self._since_s)
         self._drain = ExitStack()
         self._kills: tuple[OomCounter, int] | None = None  # for lack of memory, so far
@@ -242,7 +241,6 @@ class _Run:
     def close(self) -> None:
         with ExitStack() as stack:
             stack.callback(self._drain.close)
-            stack.callback(self._lifelines.close)
             stack.callback(self._guard.stop)
             for child in self._children:
                 stack.callback(child.close)
@@ -252,7 +250,6 @@ class _Run:
         new = [Child(self._job, number) for number in numbers]
         try:
             with _setting_up:
-                self._lifelines.open(self._job.worker_count)
                 for child in new:
                     child.open_streams()
                 self._renew_drain([*self._children, *new])
@@ -261,7 +258,7 @@ class _Run:
                     break
                 with _setting_up:
                     self._children.append(child)
-                    child.start(self._tasks, self._kept, self._owner, self._lifelines)
+                    child.start(self._tasks, self._kept, self._owner)
         except OSError as error:
             raise ClusterError(
                 f"a worker cannot be forked: {error}. Pass a smaller n"
@@ -333,7 +330,7 @@ class _Run:
             counter = OomCounter()
             self._kills = counter, counter.read()
             with _setting_up:
-                self._guard.start(self._lifelines)
+                self._guard.start()
         self._deadlocks.tick(self._children, time.monotonic())
         self._display.update(self._children)
         self._collector.warn()

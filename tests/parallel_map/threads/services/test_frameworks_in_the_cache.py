@@ -104,7 +104,9 @@ def test_a_script_pays_for_each_setting_once(cost_of_script, package, source, co
 
 @pytest.mark.parametrize("first", [None, {}])
 @pytest.mark.parametrize("second", [None, {}])
-def test_empty_settings_of_openai_lose_no_result(cached_map, monkeypatch, capsys, first, second):
+def test_empty_settings_of_openai_lose_no_result(
+    cached_map, monkeypatch, capsys, first, second
+):
     openai = pytest.importorskip("openai")
     ask = defined("def ask(x): return openai.__name__", openai=openai)["ask"]
 
