@@ -52,6 +52,8 @@ class Workshop:
                 shutil.rmtree(path)
             else:
                 path.unlink()
+        # Otherwise the engine would store bytecode here, which the program would then read.
+        (self.folder / "__pycache__").touch()
 
     def remove_import_hook(self) -> None:
         sys.meta_path[:] = self._plain_finders

@@ -226,8 +226,8 @@ def _is_worker() -> bool:
     Such a process must keep no cluster, because it may be one of many, and may exit without
     running its exit handlers.
     """
-    module = sys.modules.get("multiprocessing")
-    return is_on_engine() or (module is not None and module.parent_process() is not None)
+    module = sys.modules.get("multiprocessing")  # another thread may still be importing it
+    return is_on_engine() or getattr(module, "parent_process", lambda: None)() is not None
 
 
 def _has_files(own: OwnCluster) -> bool:

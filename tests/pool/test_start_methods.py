@@ -1,0 +1,13 @@
+"""The choice of a start method, without starting a worker."""
+
+import sys
+from types import ModuleType
+
+from parallelz.pool.start_methods import wants_forks
+
+
+def test_nothing_is_chosen_while_another_thread_imports_multiprocessing(monkeypatch):
+    monkeypatch.delitem(sys.modules, "multiprocessing", raising=False)
+    default = wants_forks(None)
+    monkeypatch.setitem(sys.modules, "multiprocessing", ModuleType("multiprocessing"))
+    assert wants_forks(None) == default
