@@ -53,7 +53,6 @@ READ_ONLY_ERROR = "RemoteError:  ValueError: assignment destination is read-only
 # The manual allows what these programs do, but no function below foresees it. They run, and
 # they pass with this first difference or error, but with no other.
 KNOWN_SEEDS = {
-    50: Known(ARRIVES_TWICE, "split class/global, using+imap"),
     87: Known(KEEPS_ASSIGNED, "value global, using+cache"),
     141: Known(READ_ONLY, READ_ONLY_ERROR),
     219: Known(READ_ONLY, READ_ONLY_ERROR),
