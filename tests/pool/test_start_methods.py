@@ -3,6 +3,7 @@
 import sys
 from types import ModuleType
 
+from parallelz.parallel_map.cluster.providers.kept_cluster import _is_worker
 from parallelz.pool.start_methods import wants_forks
 
 
@@ -11,3 +12,4 @@ def test_nothing_is_chosen_while_another_thread_imports_multiprocessing(monkeypa
     default = wants_forks(None)
     monkeypatch.setitem(sys.modules, "multiprocessing", ModuleType("multiprocessing"))
     assert wants_forks(None) == default
+    assert not _is_worker()
