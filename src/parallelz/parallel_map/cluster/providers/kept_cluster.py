@@ -35,6 +35,7 @@ from parallelz.system.processes.forks import FORKS_SAFELY, disowned_by_forks
 from parallelz.system.processes.inherited_state import inherited_state
 from parallelz.system.processes.pids import process_started
 from parallelz.system.processes.process_groups import IS_POSIX
+from parallelz.system.python.finished_imports import fully_imported
 from parallelz.system.python.lending import is_on_engine
 from parallelz.system.python.packages import package_listing
 
@@ -226,8 +227,8 @@ def _is_worker() -> bool:
     Such a process must keep no cluster, because it may be one of many, and may exit without
     running its exit handlers.
     """
-    module = sys.modules.get("multiprocessing")  # another thread may still be importing it
-    return is_on_engine() or getattr(module, "parent_process", lambda: None)() is not None
+    module = fully_imported("multiprocessing")
+    return is_on_engine() or (module is not None and module.parent_process() is not None)
 
 
 def _has_files(own: OwnCluster) -> bool:
