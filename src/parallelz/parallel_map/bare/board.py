@@ -7,12 +7,12 @@ message.
 from __future__ import annotations
 
 import mmap
-import sys
 from collections import deque
 from itertools import compress
 from typing import Any
 
 from parallelz.serialize.reducers.table import serializers
+from parallelz.system.python.finished_imports import fully_imported
 
 UNFINISHED, RECORDED, FIRST_NUMBER = range(3)
 """The states of a task.
@@ -91,7 +91,7 @@ def shared_bytes(nbytes: int) -> memoryview:
 def _number_codes() -> dict[type, Any]:
     """Return the types of numbers that 8 bytes store exactly, with their `struct` codes."""
     codes: dict[type, str] = {float: "d", int: "q", bool: "q"}
-    if hasattr(numpy := sys.modules.get("numpy"), "float64"):
+    if hasattr(numpy := fully_imported("numpy"), "float64"):
         codes |= {getattr(numpy, name): "d" for name in ("float64", "float32", "bool_")}
         codes |= {getattr(numpy, name): "q" for name in ("int64", "int32")}
     return codes
