@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from parallelz.errors import CannotCache
-from parallelz.serialize.fingerprints.functions import SETTING_OF, Fingerprint
+from parallelz.serialize.fingerprints.functions import DOCSTRINGS, SETTING_OF, Fingerprint
 from parallelz.serialize.fingerprints.live import LiveObjects
 from parallelz.serialize.fingerprints.values import PLAIN_TYPES, ValueHasher
 
@@ -21,6 +21,9 @@ TIME_SHARE = 0.02
 """The part of a map's time that may go into comparing its function."""
 
 ITEMS = "their items"
+
+# A library may change its settings for a moment, and a task's import adds docstrings.
+_UNCOMPARED = (SETTING_OF, DOCSTRINGS)
 
 
 class SideEffects:
@@ -83,8 +86,7 @@ class SideEffects:
         except (RuntimeError, CannotCache):
             return "a variable"
         for label, digest in self._parts.items():
-            # A library may change its settings for a moment.
-            if now.get(label, digest) != digest and not label.startswith(SETTING_OF):
+            if now.get(label, digest) != digest and not label.startswith(_UNCOMPARED):
                 return label
         shared = tuple(self._shared.values())
         return ITEMS if shared and self._digest_of(shared, {}) != self._shared_digest else ""

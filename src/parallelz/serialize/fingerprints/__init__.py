@@ -7,9 +7,10 @@ A key may differ for equal calls, which only costs time. It must never be equal 
 different results, so anything that cannot be read raises `CannotCache`.
 
 Read `calls` first. It uses `functions` for code, `values` for data, and `environment` for
-installed packages. Files are not in the key: `uses` records their states, and `agreement` has
-what engines report about them. `live` has the further rules for maps on threads, and
-`services` the table of clients.
+installed packages. `late_modules` reads the modules that only tasks import. Files are not in
+the key: `uses` records their states, `agreement` has what engines report about them, and
+`unseen_readers` the libraries that hide them. `live` has the further rules for maps on threads,
+and `services` the table of clients.
 
 No key contains the version of parallelz, or each upgrade would empty the users' caches. Some
 keys of 0.6.0 did, so `surplus` rebuilds those keys to find their results.

@@ -43,6 +43,7 @@ from parallelz.serialize.fingerprints.found_by_name import (
 )
 from parallelz.serialize.fingerprints.functions import READ_ENVIRONMENT, Fingerprint
 from parallelz.serialize.fingerprints.live import LiveObjects
+from parallelz.serialize.fingerprints.unseen_readers import unseen_readers
 from parallelz.serialize.fingerprints.uses import Use, working_directory
 from parallelz.serialize.fingerprints.values import (
     DIGEST_BYTES,
@@ -261,6 +262,7 @@ class CallKeys:
             (*self.versions.expected.items(),),
             hides_imports=bool(_HIDE_IMPORTS & found.words),
             settable_data=(*self._settable_data.items(),),
+            unseen_readers=unseen_readers(found.words, found.modules),
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:
