@@ -18,14 +18,13 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 import parallelz
+from parallelz.system.imports.installations import SITE_FOLDERS
 from parallelz.system.processes.process_signals import SIGKILL, send_signal
 
 SAMPLE_COUNT = 2000  # of each size
 
 NOT_PARSED = (SyntaxError, ValueError, RecursionError, MemoryError)
 """The errors of `ast` and `compile` for invalid or too deeply nested code."""
-
-INSTALLED_DIRS = frozenset({"site-packages", "dist-packages"})
 
 OPTIMIZATION_LEVELS = (0, 1, 2)
 """The levels of ``python``, ``python -O`` and ``python -OO``."""
@@ -91,13 +90,13 @@ def library_root() -> Path:
 def library_files(root: Path) -> list[str]:
     """Return the relative paths of all Python files below `root`, the largest first.
 
-    Installed packages (`INSTALLED_DIRS`) are omitted. With the largest files first, all engines
+    Installed packages are omitted. With the largest files first, all engines
     finish at about the same time.
     """
     found = [
         path
         for path in root.rglob("*.py")
-        if not INSTALLED_DIRS.intersection(path.relative_to(root).parts)
+        if set(SITE_FOLDERS).isdisjoint(path.relative_to(root).parts)
     ]
     found.sort(key=lambda path: (-path.stat().st_size, path))
     return [path.relative_to(root).as_posix() for path in found]

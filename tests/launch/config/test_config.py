@@ -337,6 +337,7 @@ def test_each_option_is_explained(command: Command) -> None:
             "libraries_wait_s",
             "has_matplotlib",
             "is_kept",
+            "targets",
         } <= set(options_of(struct))
         for field in options_of(struct).values():
             assert len(field.option.text) > 5, f"{name}.{field.name}"

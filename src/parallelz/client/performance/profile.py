@@ -15,6 +15,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Frame, Stack, Stacks
 from parallelz.protocol.safe_strings import counted, printable, span_text
+from parallelz.system.imports.installations import SITE_FOLDERS
 
 ROWS_COUNT_MAX = 12
 SHARE_MIN = 0.01  # of what is shown in the table
@@ -161,7 +162,7 @@ def _module(frame: Frame) -> str:
     last two parts of the path.
     """
     parts = PurePath(frame.file).parts
-    for name in ("site-packages", "dist-packages"):
+    for name in SITE_FOLDERS:
         if name in parts:
             return "/".join(parts[parts.index(name) + 1 :])
     return "/".join(parts[-2:])

@@ -25,6 +25,7 @@ from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
+from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.python.packages import canonical_name, package_listing, versions_in
 
 ROWS_COUNT_MAX = 50
@@ -293,7 +294,7 @@ def _is_package(name: str, module: object) -> bool:
     """
     if "." in name or name.startswith("_"):
         return False
-    return "-packages" in str(getattr(module, "__spec__", None))  # which shows its folder
+    return may_name_site_folder(str(getattr(module, "__spec__", None)))  # it shows its folder
 
 
 def _table(rows: Iterable[Mapping[str, object]]) -> str:

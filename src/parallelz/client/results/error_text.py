@@ -26,11 +26,12 @@ from parallelz.errors import (
 from parallelz.ipython_shell import is_interactive, running_shell
 from parallelz.protocol.states import Cause, cause_of, group_failures
 from parallelz.serialize.modules.files import is_own_file
+from parallelz.system.imports.installations import SITE_FOLDERS
 
 OTHER_MESSAGES_MAX = 3  # below the traceback of a cause
 
 _FRAME = re.compile(r'(^  File "[^"\n]+", line \d+.*\n(?:(?:    |  \[Previous ).*\n)*)', re.M)
-_PACKAGE = re.compile(r"(?:site|dist)-packages[/\\](\w+)")
+_PACKAGE = re.compile(rf"(?:{'|'.join(SITE_FOLDERS)})[/\\](\w+)")
 
 
 def error_text(error: RemoteError) -> str:

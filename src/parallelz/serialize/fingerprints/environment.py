@@ -16,6 +16,7 @@ from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.serialize.modules.uploads import LEFT_OUT
 from parallelz.settings import CACHE_FOLDER_PREFIX
+from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.python.packages import (
     FROM_FOLDER,
     canonical_name,
@@ -111,7 +112,7 @@ def versions_behind(name: str) -> Mapping[str, str] | None:
     running = vars(module).get("__version__") if module is not None else None
     if isinstance(running, str) and not any(v.startswith(running) for v in versions.values()):
         versions[name] = running  # it was upgraded after this program had imported it
-    if origin is not None and "-packages" not in origin and not origin.endswith(".py"):
+    if origin is not None and not may_name_site_folder(origin) and not origin.endswith(".py"):
         versions[name] = state_of_file(origin).hex()  # compiled in an editable install
     return versions
 

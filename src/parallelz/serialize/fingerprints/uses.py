@@ -29,6 +29,7 @@ from parallelz.serialize.modules.user_modules import is_own
 from parallelz.system.files import changed_ns as time_of_change
 from parallelz.system.files import paths
 from parallelz.system.files.privacy import make_private_dir
+from parallelz.system.imports.installations import is_in_site_folder
 
 CONTENT, SIZE, LOG, LISTING, MATCHES, TREE, VARIABLE, LINK, CODE = range(9)
 """What counts: a file's bytes; its kind and size; that it still has what was appended to it;
@@ -93,7 +94,7 @@ class Surroundings:
         """Return whether a file belongs to the system, to Python or to an installed package."""
         path = self.path(name) + os.sep
         plain = paths.with_slashes(path)
-        if "/site-packages/" in plain or "/dist-packages/" in plain or "/__pycache__/" in plain:
+        if is_in_site_folder(plain) or "/__pycache__/" in plain:
             return True
         if (found := _OF_PACKAGE.search(plain)) and not self._prefix.startswith(
             path[: found.end()]

@@ -6,6 +6,7 @@ import os
 import sys
 from types import ModuleType
 
+from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.processes.pids import own_start_s
 from parallelz.system.python.packages import first_package_listing, package_listing, versions_in
 
@@ -57,6 +58,6 @@ def is_same_release(one: str, other: str) -> bool:
 
 def _is_installed_since(file: str, since_s: float) -> bool:
     try:
-        return "-packages" in file and os.stat(file).st_ctime > since_s
+        return may_name_site_folder(file) and os.stat(file).st_ctime > since_s
     except OSError:
         return False

@@ -31,6 +31,7 @@ from parallelz.pool.own_cluster import OwnCluster
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.settings import connection_file
+from parallelz.system.imports.installations import may_name_site_folder
 from parallelz.system.processes.forks import FORKS_SAFELY, disowned_by_forks
 from parallelz.system.processes.inherited_state import inherited_state
 from parallelz.system.processes.pids import process_started
@@ -197,7 +198,7 @@ def _origin_of(options: Mapping[str, Any]) -> object:
 
     For example, it changes after ``pip install``, and with ``sys.path``.
     """
-    installed = [each for each in sys.path if str(each).endswith("-packages")]
+    installed = [each for each in sys.path if may_name_site_folder(os.path.basename(str(each)))]
     return (
         {**options, "n": None},
         inherited_state(),
