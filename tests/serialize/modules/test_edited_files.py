@@ -7,7 +7,9 @@ import sys
 
 import pytest
 
+from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import has_changed
+from parallelz.warning_categories import CorrectnessWarning
 
 
 @pytest.fixture
@@ -35,3 +37,10 @@ def test_an_edit_between_finding_and_running_a_module_does_not_count(file):
     file.write_text("RATE = 200")
     spec.loader.exec_module(importlib.util.module_from_spec(spec))
     assert not has_changed(spec)
+
+
+def test_the_warning_does_not_say_that_forks_run_the_edit(file):
+    importlib.import_module("edited_lab")
+    file.write_text("RATE = 200")
+    with pytest.warns(CorrectnessWarning, match="Workers that are not forks use the new file"):
+        user_modules.current()

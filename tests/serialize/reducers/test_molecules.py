@@ -69,3 +69,13 @@ def test_the_numbers_and_labels_of_a_smiles_change_the_key_of_a_molecule():
     molecules = [Chem.MolFromSmiles(text) for text in ("*[CH3:1]", "*[CH3:200]", "*[CH3:1]")]
     molecules[2].GetAtomWithIdx(0).SetProp("dummyLabel", "R1")
     assert len({key_of(each) for each in molecules}) == len(molecules)
+
+
+def test_a_key_iterates_no_empty_list_of_properties(monkeypatch):
+    """RDKit takes long for that, and most atoms and bonds have none."""
+    molecule, iterated = Chem.MolFromSmiles("CCCO propanol"), []
+    kind = type(molecule.GetPropNames())
+    iterate = kind.__iter__
+    monkeypatch.setattr(kind, "__iter__", lambda k: iterated.append(len(k)) or iterate(k))
+    key_of(molecule)
+    assert iterated == [1]
