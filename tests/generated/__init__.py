@@ -15,6 +15,7 @@ initializers, `del`, tasks that write files, and `is` on tuples.
 - `runner` runs it with parallelz, in `processes`, and `comparing` gives the verdict.
 - `shrinking` deletes the steps that a failure does not need.
 - `command` is what ``python tests/generated`` runs.
+- `edits` writes whole projects instead, and edits them to test the cache.
 
 A seed stands for a program only while the same random numbers are drawn in the same order.
 After a change to that, renew `exclusions.KNOWN_SEEDS`.

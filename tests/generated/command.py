@@ -2,6 +2,7 @@
 
     python tests/generated --seeds 0:1000
     python tests/generated --seeds 17 --print
+    python tests/generated --edits --seeds 0:30
 
 A seed fails if its program differs without an earlier warning, raises an error, or hangs.
 """
@@ -9,18 +10,23 @@ A seed fails if its program differs without an earlier warning, raises an error,
 from __future__ import annotations
 
 import argparse
+import contextlib
+import functools
 import signal
 import sys
 from collections import Counter
+from collections.abc import Callable, Iterator
 
 from generated.comparing import Verdict
+from generated.edits import command as edits
+from generated.edits.running import open_runner
 from generated.exclusions import KNOWN_SEEDS
 from generated.processes import open_workshop
 from generated.runner import Case, Runner
 from generated.shrinking import shrink
 from generated.vocabulary import PRELUDE
 
-PASSING = ("same", "warned", "known")
+PASSING = ("same", "warned", "known", "excluded", "refused")
 
 
 def seeds_in(text: str) -> range:
@@ -36,6 +42,8 @@ def parse_arguments() -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--seeds", type=seeds_in, nargs="+", required=True, help="each is N or START:STOP")
+    add("--edits", action="store_true", help="edit projects between their cached maps")
+    add("--late", action="store_true", help="as --edits, but only tasks import the model")
     add("--print", action="store_true", help="print each whole program, with its prelude")
     add("--no-shrink", action="store_true", help="print failing programs as they are")
     add("--max-failures", type=int, default=3, help="stop after so many (default: 3)")
@@ -76,15 +84,25 @@ def try_seed(runner: Runner, seed: int, arguments: argparse.Namespace) -> str:
     return verdict.word
 
 
+@contextlib.contextmanager
+def open_trial(arguments: argparse.Namespace) -> Iterator[Callable[[int], str]]:
+    """Yield the function that tries a seed, for the kind of program that was asked for."""
+    if arguments.edits or arguments.late:
+        with open_runner() as runner:
+            yield functools.partial(edits.try_seed, runner, arguments=arguments)
+    else:
+        with open_workshop() as workshop:
+            yield functools.partial(try_seed, Runner(workshop), arguments=arguments)
+
+
 def main() -> int:
     arguments = parse_arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that it cleans up
     counts: Counter[str] = Counter()
     failed = 0
-    with open_workshop() as workshop:
-        runner = Runner(workshop)
+    with open_trial(arguments) as trial:
         for seed in (seed for seeds in arguments.seeds for seed in seeds):
-            word = try_seed(runner, seed, arguments)
+            word = trial(seed)
             counts[word] += 1
             failed += word not in PASSING
             if counts.total() % 100 == 0:

@@ -22,6 +22,9 @@ class Verdict(NamedTuple):
     detail: str = ""
     step_count: int | None = None  # up to the map that shows it
 
+    def is_like(self, other: Verdict) -> bool:
+        return (self.word, self.kind) == (other.word, other.kind)
+
 
 def reports_in(output: str) -> list[list]:
     lines = [line for line in output.splitlines() if line.startswith(REPORT_PREFIX)]
@@ -64,23 +67,23 @@ def verdict_of(program: list[str], reports: list[list], outcomes: Iterable[tuple
                 if found := list(differences(expected, actual)):
                     detail = "; ".join(description for _, description in found[:3])
                     if warning:
-                        return Verdict("warned", _in_general(warning[0]), detail, end)
+                        return Verdict("warned", in_general(warning[0]), detail, end)
                     route = program[end - 1].rpartition("# ")[2]
                     return Verdict("silent", f"{found[0][0]}, {route}", detail, end)
         if error != "":
             end = pending[0][0] if pending else len(program)
             word = "hang" if error is None else "error"
-            return Verdict(word, _in_general(error or ""), _last_lines(output), end)
+            return Verdict(word, in_general(error or ""), last_lines(output), end)
     if pending:
         return Verdict("silent", "no report", "a map has printed nothing", pending[0][0])
     return Verdict("same")
 
 
-def _in_general(message: str) -> str:
+def in_general(message: str) -> str:
     """Return the beginning of a message, without its numbers and the name of an engine."""
     return re.sub(r"\[.*?\]|\d+", "", message)[:99]
 
 
-def _last_lines(output: str) -> str:
+def last_lines(output: str) -> str:
     lines = [line for line in output.splitlines() if not line.startswith(REPORT_PREFIX)]
     return "\n".join(lines[-30:])

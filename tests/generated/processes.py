@@ -36,9 +36,14 @@ class Outcome(NamedTuple):
 
 
 class Workshop:
-    """Runs functions in forks, whose working directory is `folder`."""
+    """Runs functions in forks, whose working directory is `folder`.
 
-    def __init__(self, root: Path) -> None:
+    With `learns_imports`, later forks begin with the modules that earlier ones have imported.
+    """
+
+    def __init__(self, root: Path, learns_imports: bool = True) -> None:
+        self.has_timed_out = False  # the latest fork
+        self._learns_imports = learns_imports
         self.folder = root / "program"
         self.folder.mkdir()
         self._log, self._result = root / "log.txt", root / "result.pickle"
@@ -65,15 +70,17 @@ class Workshop:
 
     def in_fork(self, work: Callable, *arguments: object) -> Outcome:
         self._result.unlink(missing_ok=True)
+        self._log.unlink(missing_ok=True)  # workers of a killed fork may still write there
         sys.stdout.flush()
         pid = os.fork()
         if not pid:
             self._work_and_exit(work, arguments)
-        _wait_or_kill(pid)
+        self.has_timed_out = _wait_or_kill(pid)
         value = None
         if self._result.exists():
             value, modules = pickle.loads(self._result.read_bytes())
-            _import_for_later_forks(modules)
+            if self._learns_imports:
+                _import_for_later_forks(modules)
         return Outcome(value, self._log.read_text("utf-8"))
 
     def _work_and_exit(self, work: Callable, arguments: tuple) -> NoReturn:
@@ -97,6 +104,7 @@ def _become_new_program(folder: Path) -> None:
     from parallelz.transport import sockets
 
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's job ignores it
     os.chdir(folder)
     sys.path[0], sys.argv = str(folder), [SCRIPT]
     sys.dont_write_bytecode = True  # a compiled file hides an edit within the same second
@@ -107,8 +115,11 @@ def _become_new_program(folder: Path) -> None:
         del sys.modules[name]  # parallelz would take it for a module of the program
 
 
-def _wait_or_kill(pid: int) -> None:
-    """Wait for a fork. Kill its group at the time limit, or if this process is interrupted."""
+def _wait_or_kill(pid: int) -> bool:
+    """Wait for a fork, and return whether it has reached the time limit.
+
+    Kill its group then, or if this process is interrupted.
+    """
 
     def kill(*_: object) -> None:
         with contextlib.suppress(ProcessLookupError):
@@ -122,8 +133,9 @@ def _wait_or_kill(pid: int) -> None:
         kill()
         raise
     finally:
-        signal.alarm(0)
+        remaining_s = signal.alarm(0)
         signal.signal(signal.SIGALRM, usual_handler)
+    return remaining_s == 0
 
 
 def _import_for_later_forks(names: list[str]) -> None:
@@ -162,12 +174,20 @@ def _wait_for_engine() -> bool:
 
 
 @contextlib.contextmanager
+def temporary_root() -> Iterator[Path]:
+    # Not a TemporaryDirectory, which the exit handlers of the first fork would remove.
+    root = Path(tempfile.mkdtemp(prefix="generated-"))
+    try:
+        yield root
+    finally:
+        shutil.rmtree(root, ignore_errors=True)
+
+
+@contextlib.contextmanager
 def open_workshop() -> Iterator[Workshop]:
     """Start the cluster that a plain ``Client()`` finds, and remove everything at the end."""
     with contextlib.ExitStack() as stack:
-        # Not a TemporaryDirectory, which the exit handlers of the first fork would remove.
-        root = Path(tempfile.mkdtemp(prefix="generated-"))
-        stack.callback(shutil.rmtree, root, ignore_errors=True)
+        root = stack.enter_context(temporary_root())
         os.environ["IPYTHONDIR"] = str(root / "ipython")
         workshop = Workshop(root)
         command = [sys.executable, "-m", "parallelz.cli.ipclusterz", "start", "-n", "1"]

@@ -3,11 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeVar
 
 from generated.comparing import Verdict
 from generated.runner import Case
 
 WIDTHS = (4, 1)  # how many neighbouring steps each pass tries to delete at once
+Step = TypeVar("Step")
+
+
+def delete_steps(
+    steps: list[Step], attempt: Callable[[list[Step]], list[Step] | None]
+) -> list[Step]:
+    """Return the steps that a failure needs. The last one shows the failure, so it stays.
+
+    `attempt` returns None if a shorter list does not fail in the same way. Otherwise it returns
+    that list, from which it may drop more steps.
+    """
+    for width in WIDTHS:
+        end = len(steps) - 1
+        while end > 0:
+            start = max(end - width, 0)
+            steps = attempt(steps[:start] + steps[end:]) or steps
+            end = min(start, len(steps) - 1)
+    return steps
 
 
 def shrink(
@@ -20,17 +39,17 @@ def shrink(
 
     `case_of` asks the oracle, which also drops the steps that needed a deleted one.
     """
-    program = program[: verdict.step_count]
-    for width in WIDTHS:
-        end = len(program) - 1  # the last step shows the failure, so it stays
-        while end > 0:
-            start = max(end - width, 0)
-            shorter = case_of(program[:start] + program[end:])
-            end = start
-            if not shorter.reports or shorter.program[-1] != program[-1]:
-                continue
-            found = judge(shorter)
-            if (found.word, found.kind) == (verdict.word, verdict.kind):
-                program, verdict = shorter.program[: found.step_count], found
-                end = min(end, len(program) - 1)
+
+    def attempt(steps: list[str]) -> list[str] | None:
+        nonlocal verdict
+        shorter = case_of(steps)
+        if not shorter.reports or shorter.program[-1] != steps[-1]:
+            return None
+        found = judge(shorter)
+        if not found.is_like(verdict):
+            return None
+        verdict = found
+        return shorter.program[: found.step_count]
+
+    program = delete_steps(program[: verdict.step_count], attempt)
     return program, verdict

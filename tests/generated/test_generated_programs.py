@@ -10,6 +10,7 @@ import pytest
 
 from generated import exclusions
 from generated.comparing import Verdict, reports_in, verdict_of
+from generated.edits.exclusions import RULES
 from generated.oracle import run_as_loop
 from generated.runner import Case
 from generated.shrinking import shrink
@@ -18,6 +19,7 @@ from generated.vocabulary import is_map
 DOCS = Path(__file__).parents[2] / "docs"
 SENTENCES = {
     *exclusions.SENTENCES.values(),
+    *RULES.values(),
     *(known.sentence for known in exclusions.KNOWN_SEEDS.values()),
 }
 

@@ -1,0 +1,133 @@
+"""The wrong values that the manual allows after an edit, each with its sentence.
+
+Such projects run all the same, and their other terms must be right. To see what an exclusion
+hides, take it out of `RULES`, and run some hundred seeds.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from generated.edits.history import Step, is_code
+from generated.edits.projects import Project, Term
+from generated.edits.templates import ITEMS_IN_FILES, MEMOS, SPELLINGS
+from generated.exclusions import Sentence
+
+
+class Difference(NamedTuple):
+    """A result in which the value of one term is not that of the loop."""
+
+    project: Project
+    map_name: str
+    term_name: str
+    is_hit: bool
+    steps: list[Step]  # up to the one that shows it
+    first_step: int  # of its process
+
+    @property
+    def term(self) -> Term:
+        return self.project.terms[self.term_name]
+
+    def has_changed_since(self, number: int) -> bool:
+        return len({step.state.values[self.term_name] for step in self.steps[number:]}) > 1
+
+    def may_be_old(self) -> bool:
+        """Return whether the cache or this process can have an earlier value of the term."""
+        return self.has_changed_since(0 if self.is_hit else self.first_step)
+
+
+def computes_name_of_variable(found: Difference) -> bool:
+    return found.term.source == "computed variable"
+
+
+def takes_name_from_tuple(found: Difference) -> bool:
+    return found.term.source == "variables in a tuple"
+
+
+def uses_linecache(found: Difference) -> bool:
+    return found.term.source == "linecache"
+
+
+def c_library_reads_unnamed_file(found: Difference) -> bool:
+    return found.term.source == "C library" and found.term.spelling == "here"
+
+
+def c_library_shares_folder(found: Difference) -> bool:
+    """The code names only the folder, in which the task also reads or writes with Python."""
+    if found.term.source != "C library" or found.term.spelling in ("here", "whole"):
+        return False
+    plan = found.project.maps[found.map_name]
+    reads_there = any(
+        term.is_in_files and term.source != "C library" and term.spelling != "here"
+        for term in map(found.project.terms.get, plan.terms)
+    )
+    return reads_there or plan.items in ITEMS_IN_FILES or plan.output == "data"
+
+
+def keeps_computed_file_in_dict(found: Difference) -> bool:
+    has_computed_name = found.term.is_in_files and "$k" in SPELLINGS[found.term.spelling]
+    in_dict = {"None in a dict", "cached_property in a dict"}
+    return has_computed_name and bool(found.term.kinds & in_dict)
+
+
+def keeps_data_until_restart(found: Difference) -> bool:
+    """A file has changed while the engines ran, and they do not clear what keeps its data."""
+    is_kept = bool(found.term.kinds & {*MEMOS, "cached_property in a dict"})
+    return is_kept and found.term.is_in_files and found.has_changed_since(found.first_step)
+
+
+def late_module_hides_code(found: Difference) -> bool:
+    """Only a registry or `__subclasses__()` finds the code that reads another module."""
+    links = found.term.links
+    return any(
+        link.kind in ("registry", "subclasses")
+        and link.home not in ("script", links[0].home)
+        and _is_imported_late(link.home, found.steps[-1])
+        for link in links
+    )
+
+
+def _is_imported_late(home: str, step: Step) -> bool:
+    code = "".join(text.decode() for name, text in step.files.items() if is_code(name))
+    outside_getters = re.sub(r"def get_\w+\(k\):\n.*", "", code)
+    return not re.search(rf"\bimport {home}\b|\b{home} import\b", outside_getters)
+
+
+RULES = {
+    computes_name_of_variable: Sentence(
+        "sweeps.md", "An environment variable changes, and your code computes its name"
+    ),
+    takes_name_from_tuple: Sentence("sweeps.md", "computes its name or takes it from a tuple"),
+    uses_linecache: Sentence(
+        "sweeps.md", "A file changes, and your code uses it only through `linecache`"
+    ),
+    c_library_reads_unnamed_file: Sentence(
+        "sweeps.md",
+        "C library finds a changed file by itself, and no string in your code or arguments "
+        "names it",
+    ),
+    c_library_shares_folder: Sentence(
+        "sweeps.md",
+        "A C library reads a changed file in a folder that you name, and the task also writes "
+        "into that folder, or reads there with Python",
+    ),
+    keeps_computed_file_in_dict: Sentence(
+        "sweeps.md",
+        "A file with a computed name changes, and tasks keep its data in an entry of a global "
+        "dict, or in the `cached_property` of an object in such a dict",
+    ),
+    keeps_data_until_restart: Sentence(
+        "reference/cache.md", "If you keep the data in another way, restart the engines"
+    ),
+    late_module_hides_code: Sentence(
+        "sweeps.md", "in code that only a registry or `__subclasses__()` finds"
+    ),
+}
+
+
+def exclusion_of(found: Difference) -> str | None:
+    """Return the name of the first exclusion that applies. None does without an edit."""
+    if not found.may_be_old():
+        return None
+    return next((rule.__name__ for rule in RULES if rule(found)), None)
