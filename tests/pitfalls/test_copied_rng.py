@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from parallelz.pitfalls.copied_rng import generators_among, held_by
+from parallelz.serialize.module_state.reads import values_of
 
 SCRIPT = """
 import numpy as np
@@ -114,3 +115,10 @@ def test_a_generator_of_torch_counts(monkeypatch):
     monkeypatch.setitem(sys.modules, "torch", fake_torch)
     values = {"own": fake_torch.Generator(), "default": fake_torch.default_generator}
     assert names_for(None, values) == ["own"]
+
+
+def test_defaults_that_a_decorator_has_copied_are_paired_from_the_end():
+    def wrapper(scale, *args): ...
+
+    wrapper.__defaults__ = (1, 2)  # as networkx does; an error here would silence all warnings
+    assert values_of(wrapper) == {"scale": 2}

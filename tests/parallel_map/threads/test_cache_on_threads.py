@@ -22,6 +22,7 @@ import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
 from parallelz.errors import CannotCache
 from parallelz.parallel_map.threads import caught_errors
+from parallelz.parallel_map.threads.side_effects import SideEffects
 from parallelz.store.result_cache import Shelf
 
 TIMEOUT_S = 60
@@ -817,3 +818,44 @@ def test_two_maps_at_once_lose_nothing(service, script, cached_map):
         thread.join(TIMEOUT_S)
     cached_map(get, "".join(halves))
     assert service.paid == 12
+
+
+def test_a_task_that_imports_a_module_of_the_user_changes_nothing(cached_map, monkeypatch):
+    Path("late_helper.py").write_text('def double(x):\n    """Twice."""\n    return 2 * x\n')
+    monkeypatch.syspath_prepend(".")
+    task = defined("def f(x):\n    import late_helper\n    return late_helper.double(x)")["f"]
+    try:
+        assert cached_map(task, [1, 2]) == [2, 4]  # a warning would be an error
+    finally:
+        sys.modules.pop("late_helper", None)
+
+
+def test_the_false_mark_about_a_docstring_in_an_old_cache_is_ignored(cached_map, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(SideEffects, "_first_change", lambda _: "a docstring")
+        with pytest.warns(CorrectnessWarning, match="a docstring"):
+            cached_map(abs, [-1])
+    assert cached_map(abs, [-1]) == [1]
+
+
+NESTED = """
+import parallelz
+def page(path):
+    try:
+        return get(path)
+    except OSError:
+        return None
+def station(name):
+    pages = [name + "2023", name + "2024"]
+    return parallelz.map(page, pages, context="threads", n=2, cache="inner", progress=False)
+"""
+
+
+@pytest.mark.filterwarnings("ignore::parallelz.PerformanceWarning")
+def test_an_inner_cached_map_hides_no_caught_error(service, script, cached_map):
+    station = script(NESTED)["station"]
+    service.status_for = lambda path: 503 if path == "/b2023" else 200
+    assert cached_map(station, "ab")[1][0] is None
+    service.status_for = lambda _: 200
+    found, cost = service.cost_of(lambda: cached_map(station, "ab"))
+    assert (found[1][0].split()[0], cost) == ("/b2023", 1)

@@ -321,3 +321,11 @@ def test_dropped_parts_of_a_split_map_are_stored(lv, tmp_path):
     assert last.get()[0] == 19
     values = lv.map_sync(np.full, [1000] * 20, range(20), cache=tmp_path)
     assert [each[0] for each in values] == list(range(20))
+
+
+def test_many_small_results_arrive_in_order_and_writable_beside_cached_ones(tmp_path):
+    row = program("def row(k): return k, np.full(2, k)", np=np)["row"]
+    for items in (range(0, 3000, 7), range(3000)):
+        found = parallelz.map(row, items, n=2, cache=tmp_path, progress=False)
+        assert [(k, int(array[1])) for k, array in found] == [(k, k) for k in items]
+        assert all(array.flags.writeable for _, array in found)

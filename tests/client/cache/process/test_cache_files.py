@@ -13,6 +13,7 @@ import textwrap
 import warnings
 from pathlib import Path
 
+import numpy as np
 import pytest
 from helpers_variants import extended
 
@@ -266,6 +267,50 @@ def test_netcdf_files_count_under_computed_names(project):
         with netcdf.Dataset("0.nc", "w") as file:
             file.v = text
         assert [project.run(f, [0]) for _ in range(2)] == [([text], 0), ([text], 1)]
+
+
+BESIDE_A_LABEL = """
+import cv2
+def f(name):
+    label = Path("in", name + ".txt").read_text()
+    return label, int({}.mean())
+"""
+
+
+@pytest.mark.extended
+@only_shared
+@pytest.mark.parametrize(
+    ("image", "level", "cached_count"),
+    [("cv2.imread(f'in/{name}.png')", 200, 0), ("cv2.flip(np.full((2, 2), 10.0), 0)", 10, 1)],
+)
+def test_an_image_beside_its_label_counts_if_opencv_reads(project, image, level, cached_count):
+    cv2 = pytest.importorskip("cv2")
+    f = function(BESIDE_A_LABEL.format(image))
+    write("in/cell.txt", "dark")
+    cv2.imwrite("in/cell.png", np.full((2, 2), 10, np.uint8))
+    assert project.run(f, ["cell"]) == ([("dark", 10)], 0)
+    cv2.imwrite("in/cell.png", np.full((2, 2), 200, np.uint8))
+    assert project.run(f, ["cell"]) == ([("dark", level)], cached_count)
+
+
+MEMOS = """
+@functools.cache
+def table(): return [*map(int, open("levels" + str(1) + ".txt"))]
+@functools.cache
+def lowest(): return min(table())
+@functools.cache
+def highest(): return max(table())
+@functools.cache
+def square(n): return n * n
+def f(n): return [lowest, highest][n % 2]() * square(1) if n < 8 else square(1)
+"""
+
+
+def test_a_memo_gets_the_files_of_the_memos_that_it_calls_and_no_others(project):
+    f = function(MEMOS)
+    for low, high, cached_count in [(1, 2, 0), (5, 6, 8)]:
+        write("levels1.txt", f"{low}\n{high}")
+        assert project.run(f, range(16)) == ([low, high] * 4 + [1] * 8, cached_count)
 
 
 def test_outputs_that_the_function_names_do_not_outdate_each_other(project):

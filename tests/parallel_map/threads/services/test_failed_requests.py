@@ -408,3 +408,38 @@ def test_wrapping_waits_for_a_cached_map_and_for_the_import(service, tmp_path):
     )
     assert ran.returncode == 0, ran.stderr
     assert "has received the status 503" in ran.stderr
+
+
+@pytest.mark.filterwarnings("ignore::parallelz.PerformanceWarning")
+def test_an_inner_cached_map_hides_no_outage(service, cached_map):
+    source = """
+def page(path): return requests.get(url + path).text
+def station(name):
+    pages = [f"/{name}/2023", f"/{name}/2024"]
+    return parallelz.map(page, pages, context="threads", n=2, cache="inner", progress=False)
+"""
+    names = {"requests": pytest.importorskip("requests"), "parallelz": sys.modules["parallelz"]}
+    station = defined(source, url=service.url, **names)["station"]
+    service.status_for = lambda path: 503 if path == "/b/2023" else 200
+    cached_map(station, "ab")
+    service.status_for = lambda _: 200
+    costs = [service.cost_of(lambda: cached_map(station, "ab"))[1] for _ in range(2)]
+    assert costs == [1, 0]
+
+
+WITH_ALIAS = """
+import httpx2
+httpx2.alias_httpx()
+import parallelz
+print(parallelz.map(abs, [-1], context="threads", cache="cache", progress=False))
+"""
+
+
+def test_an_alias_of_httpx_gets_no_warning(tmp_path):
+    if not hasattr(pytest.importorskip("httpx2"), "alias_httpx"):
+        pytest.skip("this httpx2 has no alias")
+    command = [sys.executable, "-W", "error::UserWarning", "-c", WITH_ALIAS]
+    ended = subprocess.run(
+        command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
+    assert (ended.stdout, ended.stderr) == ("[1]\n", "")
