@@ -22,6 +22,19 @@ def is_notebook() -> bool:
     return hasattr(running_shell(), "kernel")
 
 
+def is_ipykernel() -> bool:
+    """Return whether this process is a notebook's kernel that ipykernel runs."""
+    return "ipykernel" in sys.modules and is_notebook()
+
+
+def is_old_ipykernel() -> bool:
+    """Return whether this kernel is too old for the widgets of tasks, as that of Colab is.
+
+    Those need the package `comm`, which ipykernel uses since 6.18.
+    """
+    return is_ipykernel() and sys.modules["ipykernel"].version_info < (6, 18)
+
+
 def is_interactive() -> bool:
     """Return whether this process is a Python or IPython prompt or a notebook, not a script."""
     return hasattr(sys, "ps1") or running_shell() is not None

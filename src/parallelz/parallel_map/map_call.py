@@ -177,7 +177,7 @@ class MapCall(NamedTuple):
         if self.has_threads:
             self._check_for_threads()
         else:
-            check_context(self.context, has_threads=True)
+            check_context(self.context, is_of_map=True)
         own = {"n": self.n, "chunksize": self.chunksize, "strict": self.strict}
         own["copy"] = None if self.copy else False
         check_keywords(self.f, len(self.sequences), {**self.flags, **own})

@@ -2,6 +2,7 @@
 
 import ast
 import enum
+import functools
 import importlib
 import logging
 import multiprocessing
@@ -15,6 +16,7 @@ import threading
 import warnings
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import cloudpickle
 import pytest
@@ -211,6 +213,42 @@ def test_a_member_is_found_by_its_new_value(value):
     kind.RED._value_ = value
     internals.index_enum_member(kind.RED)
     assert kind(value) is kind.RED
+
+
+@pytest.mark.parametrize(
+    ("package", "missing"),
+    [
+        ("ipykernel", "shell.kernel._allow_stdin"),
+        ("ipykernel", "shell.kernel.comm_manager.comms"),
+        ("ipykernel", "shell.kernel.session.send"),
+        ("ipykernel", "ipykernel.iostream.OutStream"),
+        ("IPython", "shell.ask_exit"),
+        ("IPython", "shell.events.callbacks"),
+        ("matplotlib", "matplotlib._pylab_helpers.Gcf.figs"),
+        ("matplotlib_inline", "matplotlib_inline.backend_inline.flush_figures"),
+    ],
+)
+def test_a_kernel_is_checked_for_what_its_forks_change(package, missing, monkeypatch):
+    shell = mock.Mock()
+    shell.events.callbacks = {}
+    roots = {"shell": shell}
+    for name in ("ipykernel", "IPython", "matplotlib", "matplotlib_inline"):
+        roots[name] = mock.Mock(__version__="99")
+    modules = {
+        **roots,
+        "ipykernel.iostream": roots["ipykernel"].iostream,
+        "matplotlib.pyplot": roots["matplotlib"].pyplot,
+        "matplotlib._pylab_helpers": roots["matplotlib"]._pylab_helpers,
+        "matplotlib_inline.backend_inline": roots["matplotlib_inline"].backend_inline,
+    }
+    monkeypatch.setattr(internals, "_module", modules.__getitem__)
+    monkeypatch.setattr(internals, "sys", SimpleNamespace(modules=modules))
+    internals.check_kernel(shell)
+
+    root, *path, name = missing.split(".")
+    delattr(functools.reduce(getattr, path, roots[root]), name)
+    with pytest.raises(internals.UnsupportedVersion, match=f"fork the kernel .* {package} 99"):
+        internals.check_kernel(shell)
 
 
 class FakePopen:

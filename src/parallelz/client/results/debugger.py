@@ -21,6 +21,7 @@ from parallelz.ids import EngineId, number_of
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import BOUND, Call
+from parallelz.system.python import internals
 
 __tracebackhide__ = is_parallelz_error
 
@@ -92,7 +93,7 @@ def _may_ask() -> bool:
     This is False only in a notebook that runs unattended, as with nbconvert, where nobody could
     answer.
     """
-    return not is_notebook() or bool(getattr(running_shell().kernel, "_allow_stdin", True))
+    return not is_notebook() or internals.kernel_allows_input(running_shell())
 
 
 def _is_user_here() -> bool:
