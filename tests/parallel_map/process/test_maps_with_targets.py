@@ -9,9 +9,9 @@ from helpers_targets import install
 pytestmark = pytest.mark.process
 
 
-def output_of(folder, source, *arguments):
+def output_of(folder, source):
     (folder / "main.py").write_text(source)
-    command = [sys.executable, "main.py", *arguments]
+    command = [sys.executable, "main.py"]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
@@ -32,15 +32,16 @@ print(parallelz.map(scale.weigh, [3], n=1, context="spawn"))
     assert output_of(tmp_path, source) == "[6007]"
 
 
-def test_the_cache_sees_edits_beside_installed_packages(tmp_path):
+def test_the_cache_sees_edits_of_a_helper_beside_installed_packages(tmp_path):
     install(tmp_path, "gauges", {"gauges.py": ""})
+    (tmp_path / "scale.py").write_text("import tuning\ndef gain(): return tuning.gain()")
     source = """
 import parallelz, scale
 def weigh(x): return scale.gain() * x
 print(parallelz.map(weigh, [3], n=1, cache=True))
 """
     for gain in (2, 100):
-        (tmp_path / "scale.py").write_text(f"def gain(): return {gain}")
+        (tmp_path / "tuning.py").write_text(f"def gain(): return {gain}")
         assert output_of(tmp_path, source) == f"[{3 * gain}]"
 
 
