@@ -859,3 +859,28 @@ def test_an_inner_cached_map_hides_no_caught_error(service, script, cached_map):
     service.status_for = lambda _: 200
     found, cost = service.cost_of(lambda: cached_map(station, "ab"))
     assert (found[1][0].split()[0], cost) == ("/b2023", 1)
+
+
+RETRYING = """
+import parallelz
+def station(name):
+    options = {"retries": 1, "cache": "inner", "progress": False}
+    return parallelz.map(get, [name], context="threads", **options)
+"""
+
+
+def test_an_inner_map_whose_retry_succeeds_is_no_failure(service, script, cached_map):
+    station, statuses = script(RETRYING)["station"], iter([503])
+    service.status_for = lambda _: next(statuses, 200)
+    found = cached_map(station, "a")  # a warning would be an error
+    assert service.cost_of(lambda: cached_map(station, "a")) == (found, 0)
+
+
+def test_asyncio_in_the_main_thread_finds_the_default_handler_of_ctrl_c(cached_map):
+    source = """
+import asyncio, signal
+async def handler(): return type(signal.getsignal(signal.SIGINT)).__name__
+def f(_): return asyncio.run(handler())
+"""
+    f = defined(source)["f"]
+    assert cached_map(f, [0], n=1) == [f(0)] == ["partial"]

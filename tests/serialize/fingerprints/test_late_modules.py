@@ -8,7 +8,14 @@ import pytest
 from helpers_web_service import defined
 
 from parallelz.serialize.fingerprints.calls import CallKeys
+from parallelz.serialize.fingerprints.live import LiveObjects
 
+CONFIG = """
+RATE = 1
+LINES = (line for line in "ab")
+def rate(): return RATE
+def line(): return next(LINES)
+"""
 TASK = """
 def task(x):
     import {0}
@@ -22,16 +29,16 @@ model_names = (f"late_model{number}" for number in itertools.count())  # sources
 def follows_rate(tmp_path, monkeypatch):
     """Return a check whether a new ``RATE`` changes the key, given a model's source."""
 
-    def follows(model):
-        (tmp_path / "late_config.py").write_text("RATE = 1\ndef rate(): return RATE\n")
+    def follows(model, **how):
+        (tmp_path / "late_config.py").write_text(CONFIG)
         name = next(model_names)
         (tmp_path / f"{name}.py").write_text(model)
         monkeypatch.syspath_prepend(tmp_path)
         config = importlib.import_module("late_config")
         task = defined(TASK.format(name))["task"]
-        before = CallKeys(task, lambda _: None, {}).parts
+        before = CallKeys(task, lambda _: None, {}, **how).parts
         config.RATE = 2
-        after = CallKeys(task, lambda _: None, {}).parts
+        after = CallKeys(task, lambda _: None, {}, **how).parts
         assert name not in sys.modules
         changed = [label for label in after if after[label] != before.get(label)]
         assert changed in ([], ["the variable late_config.RATE"])
@@ -71,7 +78,14 @@ def test_a_variable_counts_if_the_task_reaches_it(follows_rate, model):
         "if __name__ == '__main__': print(solve(c.RATE))",
         "def solve(error): return error.RATE",
         "def broken(: return c.RATE",
+        "log = logging.getLogger()\nlog.addHandler(c.RATE)\ndef solve(x): log.info(x)",
     ],
 )
 def test_other_variables_do_not_count_because_they_may_be_time_stamps(follows_rate, unused):
     assert not follows_rate(f"import late_config as c\ndef solve(x): return x\n{unused}")
+
+
+@pytest.mark.parametrize("refused", ["c.LINES", "c.line()"])
+def test_threads_leave_out_only_a_variable_that_they_would_refuse(follows_rate, refused):
+    model = f"import late_config as c\ndef solve(x): return c.RATE, {refused}"
+    assert follows_rate(model, live=LiveObjects())

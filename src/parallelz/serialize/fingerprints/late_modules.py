@@ -53,7 +53,17 @@ def _statements_in(text: str) -> list[_Statement]:
         _Statement(frozenset([name]), frozenset(), frozenset([original]))
         for name, original in originals.items()
     ]
-    return imports + [_read(each, originals) for each in tree.body if not _is_main_block(each)]
+    body = [each for each in tree.body if not _is_main_block(each)]
+    statements = [_read(each, originals) for each in body]
+    # A logger changes no result, and its file often has a time stamp:
+    # ``log.addHandler(FileHandler(config.LOG))``.
+    loggers = {name for each in body if _gets_logger(each) for name in _bound_by(each)}
+    return imports + [each._replace(provided=each.provided - loggers) for each in statements]
+
+
+def _gets_logger(statement: ast.stmt) -> bool:
+    call = statement.value if isinstance(statement, ast.Assign | ast.AnnAssign) else None
+    return isinstance(call, ast.Call) and _last_name_in(call.func) == "getLogger"
 
 
 def _is_main_block(statement: ast.stmt) -> bool:
@@ -76,11 +86,16 @@ def _read(statement: ast.stmt, imported: Collection[str]) -> _Statement:
 def _provided_by(statement: ast.stmt, nodes: list[ast.AST], own_names: set[str]) -> set[str]:
     if isinstance(statement, _DEFINITIONS):
         return {statement.name}
-    bound = {k.id for k in nodes if isinstance(k, ast.Name) and isinstance(k.ctx, ast.Store)}
+    bound = _bound_by(statement)
     if bound and isinstance(statement, ast.Assign | ast.AnnAssign):
         return bound
     # Others may change any object that they name, as ``TABLE.update(config.EXTRA)`` does.
     return bound | own_names | {k.name for k in nodes if isinstance(k, _DEFINITIONS)}
+
+
+def _bound_by(statement: ast.stmt) -> set[str]:
+    names = (node for node in ast.walk(statement) if isinstance(node, ast.Name))
+    return {each.id for each in names if isinstance(each.ctx, ast.Store)}
 
 
 def _last_name_in(node: ast.expr) -> str:
