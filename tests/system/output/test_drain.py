@@ -31,3 +31,14 @@ def test_output_stays_although_the_site_sets_a_timeout_for_shells(monkeypatch):
         drain.close()
         os.close(reader)
         os.close(writer)
+
+
+@pytest.mark.parametrize("path", ["", "/nowhere"])
+def test_a_writer_goes_on_although_the_path_has_no_programs(monkeypatch, path):
+    monkeypatch.setenv("PATH", path)
+    reader, writer = os.pipe()
+    drain = Drain([reader])
+    os.close(reader)
+    drain.close(reads=True)
+    with open(writer, "wb") as pipe:
+        assert pipe.write(bytes(1_000_000)) == 1_000_000  # more than a pipe holds
