@@ -195,6 +195,10 @@ def as_they_finish(run, tmp_path, **_):
 def new_processes(run, monkeypatch, **_):
     monkeypatch.setattr(sys, "is_inherited", True, raising=False)
     assert run(lambda _: hasattr(sys, "is_inherited"), [0], context="spawn") == [False]
+    inherits = [
+        run(lambda _: hasattr(sys, "is_inherited"), [0], context=k) for k in (None, "script")
+    ]
+    assert inherits[0] == inherits[1]  # outside a kernel
     assert run(lambda _: os.getpid(), [0], context="threads") == [os.getpid()]
     if run.kind == "using":
         with pytest.warns(parallelz.UsageWarning, match='context="fork" has no effect'):

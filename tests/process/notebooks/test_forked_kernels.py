@@ -237,6 +237,16 @@ with parallelz.using(n=1):
     assert "`using` block" in shown.text
 
 
+def test_slow_starts_bring_no_advice_to_give_up_the_forks(kernel):
+    shown = kernel.run("""
+from unittest import mock
+from parallelz.parallel_map import start_notice
+with mock.patch.multiple(start_notice, SLOWDOWN_MIN=0, LOSSES=[(1, 0)]):
+    print(forked(is_fork, [0]))
+""")
+    assert shown.text == "[True]\n"
+
+
 def test_a_pool_does_not_know_the_option(kernel):
     shown = kernel.run(
         "with parallelz.Pool(1, context='script') as pool:\n    print(pool.map(is_fork, [0]))"
@@ -283,7 +293,8 @@ def test_nothing_outlasts_a_killed_kernel_and_a_new_one_gets_its_ports(own_kerne
     process = own_kernel.process
     forks = process.children(recursive=True)
     assert len(forks) >= 3  # the controller, the supervisor and a worker
-    held = [each for fork in forks for each in fork.net_connections("tcp")]
+    sockets_of = getattr(psutil.Process, "net_connections", None) or psutil.Process.connections
+    held = [each for fork in forks for each in sockets_of(fork, "tcp")]
     assert [each for each in held if each.status == psutil.CONN_LISTEN] == []
 
     process.kill()
