@@ -262,7 +262,9 @@ class CallKeys:
             (*self.versions.expected.items(),),
             hides_imports=bool(_HIDE_IMPORTS & found.words),
             settable_data=(*self._settable_data.items(),),
-            unseen_readers=unseen_readers(found.words, found.modules),
+            unseen_readers=unseen_readers(
+                found.words | found.hasher.builtin_names, found.modules
+            ),
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:

@@ -271,6 +271,7 @@ def test_netcdf_files_count_under_computed_names(project):
 
 BESIDE_A_LABEL = """
 import cv2
+from cv2 import imread as load
 def f(name):
     label = Path("in", name + ".txt").read_text()
     return label, int({}.mean())
@@ -281,7 +282,11 @@ def f(name):
 @only_shared
 @pytest.mark.parametrize(
     ("image", "level", "cached_count"),
-    [("cv2.imread(f'in/{name}.png')", 200, 0), ("cv2.flip(np.full((2, 2), 10.0), 0)", 10, 1)],
+    [
+        ("cv2.imread(f'in/{name}.png')", 200, 0),
+        ("load(f'in/{name}.png')", 200, 0),
+        ("cv2.flip(np.full((2, 2), 10.0), 0)", 10, 1),
+    ],
 )
 def test_an_image_beside_its_label_counts_if_opencv_reads(project, image, level, cached_count):
     cv2 = pytest.importorskip("cv2")

@@ -5,7 +5,7 @@ import ratchet
 
 pytestmark = pytest.mark.slow
 
-ACCEPTED_AS_SILENT = {  # docs/limits.md has these cases
+ACCEPTED_AS_SILENT = {  # docs/reference/cluster_limits.md has these cases
     "upgrades/later_map_that_lacks_a_change.view",
     "upgrades/listed_object_of_a_trial.view",
     "upgrades/object_restored_in_place.view",

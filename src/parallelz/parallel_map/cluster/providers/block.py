@@ -73,10 +73,10 @@ def using(
 
     The engines are new processes, not forks of your program. Each map sees the global variables
     of your script as they are when that map begins. But if a task assigns one, its engine keeps
-    that value until your script assigns another. Whatever a task stores in a module stays there
-    for later maps. The `n` of a map limits how many of its tasks run at once, and an error
-    cancels only the tasks of its own map. A map that has `cluster_options` ignores the block,
-    and starts its own workers.
+    that value until your script assigns another; for that, the script must define the variable
+    before the first map. Whatever a task stores in a module stays there for later maps. The `n`
+    of a map limits how many of its tasks run at once, and an error cancels only the tasks of
+    its own map. A map that has `cluster_options` ignores the block, and starts its own workers.
 
     You can nest blocks, and the innermost one counts. A thread that you start in a block is
     outside of it, because a block belongs to its context, as `contextvars` do.
