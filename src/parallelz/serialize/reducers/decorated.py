@@ -1,4 +1,4 @@
-"""Pickles functions that are decorated with `functools`, numpy or numba.
+"""Pickles functions that are decorated with `functools` or numba.
 
 The objects that ``lru_cache``, ``cache`` and ``singledispatch`` return have parts that cannot
 be pickled. So they are created again on the receiving side, with an empty cache. The decorated
@@ -15,8 +15,6 @@ from types import FunctionType
 from typing import Any
 
 import cloudpickle
-
-from parallelz.system.python.internals import without_cached_ufuncs
 
 CACHED = type(functools.lru_cache(lambda: None))
 """The type of objects that `functools.lru_cache` and `functools.cache` return."""
@@ -78,15 +76,6 @@ def _set_cached(cached: Any, values: tuple[Any, ...]) -> None:  # noqa: ANN401 -
     set_state(inside, state)
     functools.update_wrapper(cached, inside)
     vars(cached).update(attributes)
-
-
-def reduce_vectorized(vectorized: Any) -> Reduced:  # noqa: ANN401 - `numpy.vectorize`
-    """Return a reduce value for a `numpy.vectorize` with an empty cache.
-
-    With ``otypes``, its first call leaves a ufunc there, which cannot be pickled.
-    """
-    make, made_of, attributes, *rest = vectorized.__reduce_ex__(5)
-    return (make, made_of, attributes and without_cached_ufuncs(attributes), *rest)
 
 
 def reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
