@@ -71,3 +71,20 @@ def files(_):
 print(parallelz.map(files, [0], n=1, context="spawn") == [files(0)])
 """
     assert output_of(tmp_path, source) == "True"
+
+
+def test_running_engines_get_a_package_that_is_installed_after_their_first_map(tmp_path):
+    install(tmp_path / "download", "gauges", {"gauges.py": "K = 1\ndef read(x): return K * x"})
+    (tmp_path / "mine.py").write_text("def same(x): return x")
+    source = """
+import importlib, os, sys, parallelz, mine
+sys.path.insert(0, os.path.abspath("libs"))
+with parallelz.using(n=1):
+    parallelz.map(mine.same, [3])
+    os.rename("download", "libs")
+    importlib.invalidate_caches()
+    import gauges
+    gauges.K = 2
+    print(parallelz.map(gauges.read, [3]))
+"""
+    assert output_of(tmp_path, source) == "[6]"

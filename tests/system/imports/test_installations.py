@@ -70,13 +70,19 @@ def test_an_editable_install_leaves_the_project_to_the_user(target):
 
 
 def test_packages_count_that_are_installed_after_the_first_look(target):
-    assert not is_installed(str(target / "mine.py"))
+    assert not stays_installed(str(target / "mine.py"))  # as the import hook asks
     install(target, "lab_units", {"lab/units.py": ""})
     assert is_installed(str(target / "lab" / "units.py"))
     install(target, "lab_optics", {"lab/optics.py": ""})
     assert installed_among(target, "lab/optics.py", "mine.py") == ["lab/optics.py"]
     install(target, "gauges", {"gauges.py": ""})
     assert is_installed(str(target / "gauges.py"))
+
+
+def test_a_folder_that_a_map_has_taken_for_the_users_stays_so(target):
+    assert not is_installed(str(target / "mine.py"))
+    install(target, "gauges", {"gauges.py": ""})
+    assert not is_installed(str(target / "gauges.py"))
 
 
 def test_a_folder_becomes_a_target_while_it_is_on_the_path(target):
