@@ -10,7 +10,7 @@ import pytest
 
 from generated import exclusions
 from generated.comparing import Verdict, reports_in, verdict_of
-from generated.edits.exclusions import RULES
+from generated.edits.exclusions import ERROR_RULES, RULES
 from generated.oracle import run_as_loop
 from generated.runner import Case
 from generated.shrinking import shrink
@@ -20,6 +20,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 SENTENCES = {
     *exclusions.SENTENCES.values(),
     *RULES.values(),
+    *ERROR_RULES.values(),
     *(known.sentence for known in exclusions.KNOWN_SEEDS.values()),
 }
 

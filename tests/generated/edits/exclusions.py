@@ -131,3 +131,15 @@ def exclusion_of(found: Difference) -> str | None:
     if not found.may_be_old():
         return None
     return next((rule.__name__ for rule in RULES if rule(found)), None)
+
+
+def lacks_called_vectorize(output: str) -> bool:
+    """The one error that the manual allows; `output` is that of a map which has failed."""
+    return bool(re.search(r"did not send its .* cannot be pickled .* \(vectorized\)", output))
+
+
+ERROR_RULES = {
+    lacks_called_vectorize: Sentence(
+        "reference/rare_limits.md", "with `otypes` cannot be pickled once you have called it"
+    ),
+}

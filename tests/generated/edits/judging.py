@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from generated.comparing import Verdict, in_general, last_lines
-from generated.edits.exclusions import Difference, exclusion_of
+from generated.edits.exclusions import Difference, exclusion_of, lacks_called_vectorize
 from generated.edits.history import Step, steps_of
 from generated.edits.projects import Project
 from generated.edits.running import Run, Runner
@@ -85,7 +85,9 @@ def _verdicts(
 
 def _verdicts_without_results(run: Run, name: str, is_planned: bool) -> Iterator[Verdict]:
     failure = re.search("^FAILED (.*)", run.text_of(name), re.MULTILINE)
-    if failure:
+    if failure and lacks_called_vectorize(run.text_of(name)):
+        yield Verdict("excluded", lacks_called_vectorize.__name__, failure[1])
+    elif failure:
         word = "refused" if failure[1].startswith("CannotCache") else "error"
         yield Verdict(word, in_general(failure[1]), last_lines(run.text_of(name)))
     elif not is_planned:

@@ -48,4 +48,5 @@ def report(name):
     except PlannedError:
         raise
     except Exception as error:  # noqa: BLE001 - it becomes the verdict
-        print("\nFAILED", type(error).__name__, error, flush=True)
+        print("\nFAILED", type(error).__name__, error)
+        print(*getattr(error, "__notes__", ()), sep="\n", flush=True)

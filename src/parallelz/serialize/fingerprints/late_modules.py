@@ -7,8 +7,8 @@
         return model.solve(x)
 
 The key must cover ``config.RATE``, but the program has no function of ``model`` to follow. So
-this reads its source. Only the statements count that the task reaches by name: with all of
-them, a time stamp that only ``model``'s logger uses would change the key in each run.
+this reads its source. A statement counts only if the task reaches it by name. Otherwise a time
+stamp that only ``model``'s logger uses would change the key in each run.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def names_taken_by(sources: Iterable[str], words: Iterable[str]) -> set[str]:
 
 @functools.lru_cache(maxsize=1024)
 def _statements_in(text: str) -> list[_Statement]:
-    with warnings.catch_warnings(action="ignore"):  # importing it gives them
+    with warnings.catch_warnings(action="ignore"):  # the task's import shows them
         tree = ast.parse(text)
     aliases = (node for node in ast.walk(tree) if isinstance(node, ast.alias))
     originals = {each.asname or each.name.rpartition(".")[2]: each.name for each in aliases}

@@ -15,7 +15,7 @@ _OPENCV_READERS = frozenset(["imread", "imreadmulti", "VideoCapture", "FileStora
 
 
 def unseen_readers(words: Set[str], modules: Iterable[str]) -> tuple[str, ...]:
-    """Return the libraries that count once they are imported, for code with these names.
+    """Return the libraries that may read files unseen, for code with these words and modules.
 
     Many programs only compute with OpenCV, as with ``cv2.resize``. So it counts only if the
     code names one of its readers, or uses a package that requires it and may call them.

@@ -29,6 +29,6 @@ def free_cycles_since(mark: object) -> None:
     """
     global _clean_bytes
     are_young = ageing_mark() == mark
-    gc.collect(1)
+    gc.collect(1)  # first, so that a full collection counts only old garbage
     if not (are_young and 0 < private_bytes() < _clean_bytes + GROWTH_BYTES_MAX):
         _clean_bytes = 0 if gc.collect() else private_bytes()

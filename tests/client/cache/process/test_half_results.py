@@ -92,6 +92,7 @@ def test_threads_repeat_a_program_that_was_ended_and_keep_a_paid_answer(tmp_path
     assert found == str([[b"head", b"tail"], "100"])
 
 
+@pytest.mark.alone(reason="the quick task must finish within its max_runtime")
 def test_a_task_that_returns_at_its_time_limit_is_not_stored(rc, tmp_path):
     def train(seconds):
         import time
