@@ -22,3 +22,37 @@ def test_maps_after_a_pause_show_their_figures_too(tmp_path):
             kernel.run(f"time.sleep({pause_s})")
             shown = kernel.run("parallelz.map(draw, [True, False], n=1, progress=False);")
             assert (shown.text, shown.count("image/png")) == ("", 2)
+
+
+FRAMES = """
+import functools, io, parallelz, matplotlib.pyplot as plt
+def is_drawn():
+    plt.savefig(file := io.BytesIO(), format="rgba")
+    return min(file.getvalue()) < 255
+@functools.cache
+def own_line():
+    return plt.subplots(figsize=(1, 1))[1].plot([0, 1])[0]
+def on_own_figure(k):
+    own_line().set_ydata([0, k])
+    return is_drawn()
+def on_figure_of_cell(k):
+    line.set_ydata([0, k])
+    return is_drawn()
+def on_new_figure(k):
+    plt.plot([0, k])
+    return len(plt.gca().lines) == 1
+"""
+
+
+@pytest.mark.parametrize(
+    "context", [None, pytest.param("script", marks=pytest.mark.linux(reason="it forks"))]
+)
+def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
+    pytest.importorskip("matplotlib")
+    run = "print(parallelz.map({}, range(3), n=1, progress=False, context={!r}))".format
+    with running_kernel(tmp_path, FRAMES) as kernel:
+        shown = kernel.run(run("on_own_figure", context))
+        assert (shown.text, shown.count("image/png")) == ("[True, True, True]\n", 1)
+        assert kernel.run(run("on_new_figure", context)).text == "[True, True, True]\n"
+        cell = "line, = plt.plot([0, 1])\n" + run("on_figure_of_cell", context)
+        assert kernel.run(cell).text == "[True, True, True]\n"

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from parallelz.engine.runtime.reused_figures import ReusedFigure
 from parallelz.system.python.after_import import call_after_import
 
 _EVENT = "post_execute"
@@ -32,6 +33,7 @@ class TaskEvents:
     def __init__(self, shell: Any, after_task: list[Callable[[], object]]) -> None:  # noqa: ANN401 - an EngineShell
         self._shell, self._after_task = shell, after_task
         self._is_due = False
+        self._reused = ReusedFigure(self._enable)
         self._enable()
         self._enable_at(shell.events, "register")
         self._enable_at(shell, "showtraceback")
@@ -61,7 +63,8 @@ class TaskEvents:
 
     def _end_task(self) -> None:
         if self._is_due:
-            self._shell.end_task()
+            with self._reused.around_closing():
+                self._shell.end_task()
             self._is_due = self._has_effect()
         # Only the last call can be removed, because the caller is iterating over the list.
         if not self._is_due and self._after_task[-1:] == [self._end_task]:
