@@ -28,7 +28,7 @@ options:  ## copy the declarations of options to docs/configuration.md and `Clus
 	ruff format -q src/parallelz/cluster/cluster.py
 sim:  ## whole clusters under faults: SEEDS of them, beginning with seed START
 	python tests/simulate.py --start $(START) --count $(SEEDS)
-bugs:  ## plant bugs in the core; which kinds of tests notice?
+bugs:  ## plant bugs in the scheduler; which kinds of tests notice?
 	python tests/planted_bugs.py
 bench:  ## every figure, beside the peers that are installed
 	python -m benchmarks

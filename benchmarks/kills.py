@@ -24,7 +24,7 @@ import numpy as np
 import psutil
 
 from parallelz import AsyncResult, Client, Cluster
-from parallelz.core.recovery import LOST
+from parallelz.scheduler.recovery import LOST
 from parallelz.system.backoff import PAUSE_MAX_S
 
 MINUTES = 10.0

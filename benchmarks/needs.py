@@ -1,6 +1,6 @@
 """How busy tasks with `cores` keep their hosts: ``python -m benchmarks.needs``.
 
-The real core places a seeded mix of tasks with 1 to 8 cores on simulated hosts of 16, in
+The real scheduler places a seeded mix of tasks with 1 to 8 cores on simulated hosts of 16, in
 simulated time. So the figures are the same on every machine, except for the time per task.
 """
 
@@ -13,8 +13,6 @@ import time
 from collections.abc import Callable, Sequence
 
 from benchmarks.parts import Figures, measure_parts
-from parallelz.core.events import EngineArrived, Event, PlaceBatch
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import Digest, EngineId, SessionId, task_id_of
 from parallelz.protocol.messages import (
     EngineInfo,
@@ -23,6 +21,8 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TaskOptions,
 )
+from parallelz.scheduler.events import EngineArrived, Event, PlaceBatch
+from parallelz.scheduler.scheduler import Scheduler
 
 CLIENT = SessionId("client")
 HOST_CORES = 16
@@ -80,7 +80,7 @@ def mix() -> Figures:
 
 
 def cost() -> Figures:
-    """processor time of the core for each task, with 1,024 engines"""
+    """processor time of the scheduler for each task, with 1,024 engines"""
     begin_s = time.process_time()
     busy_share(64, seed=0)
     return {"ms per task": 1e3 * (time.process_time() - begin_s) / (64 * TASKS_PER_HOST)}

@@ -1,4 +1,4 @@
-"""A map in simulated time: the real core and rule for reports, and models of all else.
+"""A map in simulated time: the real scheduler and rule for reports, and models of all else.
 
 The controller is one process that pays for each message and task. The network adds a fixed
 latency, and each engine has a core of its own. The recorder always keeps up.
@@ -18,17 +18,6 @@ from functools import partial
 from typing import NamedTuple
 
 from parallelz.controller.controller import FLUSH_PERIOD_S
-from parallelz.core.credit import MESSAGE_S, RECALL_S
-from parallelz.core.events import (
-    Action,
-    EndBatch,
-    EngineArrived,
-    Event,
-    PlaceBatch,
-    RecallTasks,
-    Tick,
-)
-from parallelz.core.scheduler import Scheduler
 from parallelz.engine.tasks import flush_interval
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import (
@@ -39,6 +28,17 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.scheduler.credit import MESSAGE_S, RECALL_S
+from parallelz.scheduler.events import (
+    Action,
+    EndBatch,
+    EngineArrived,
+    Event,
+    PlaceBatch,
+    RecallTasks,
+    Tick,
+)
+from parallelz.scheduler.scheduler import Scheduler
 
 CLIENT, NOBODY, FUNCTION = SessionId("me"), SessionId(""), Digest(b"f")
 LATENCY_S = 0.0002
@@ -227,7 +227,7 @@ class Engine:
         events: list[Report] = []
         for part, began_s in self._done:
             count = len(part.numbers)
-            end_s = began_s + world.duration_s(part) / count  # the core only needs the mean
+            end_s = began_s + world.duration_s(part) / count  # only the mean counts
             columns = [began_s] * count, [end_s] * count, [RESULT] * count
             events.append(BatchFinished(part.client, part.numbers[0], part.run, *columns))
             delay_s = world.now_s - began_s - world.duration_s(part.cut(0, 1))

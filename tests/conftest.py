@@ -202,7 +202,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="run every test, also of services and long variants",
     )
     parser.addoption(
-        "--rewrite", action="store_true", help="rewrite tests/core/scenarios/*.txt"
+        "--rewrite", action="store_true", help="rewrite tests/scheduler/scenarios/*.txt"
     )
 
 

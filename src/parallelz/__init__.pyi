@@ -2,6 +2,7 @@
 
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, FIRST_EXCEPTION
 
+from parallelz.cache.storage import Cache
 from parallelz.client.actors.handle import Actor
 from parallelz.client.actors.stream import Stream
 from parallelz.client.client import Client
@@ -19,7 +20,6 @@ from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction, parallel, remote
 from parallelz.cluster import Cluster
 from parallelz.compat.stand_in import replace_ipyparallel
-from parallelz.engine.isolation.seeding import rng
 from parallelz.engine.kernel.binding import bind_kernel
 from parallelz.engine.runtime.output import publish_data
 from parallelz.errors import (
@@ -52,11 +52,11 @@ from parallelz.parallel_map.imap import imap as imap
 from parallelz.parallel_map.map import map as map
 from parallelz.pool import Pool
 from parallelz.pool.executor import ProcessPoolExecutor
+from parallelz.seeds.seeding import rng
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
 from parallelz.serialize.references import Reference
-from parallelz.store.result_cache import Cache
 from parallelz.system.machine.cores import cores
 from parallelz.warning_categories import (
     ClusterWarning,

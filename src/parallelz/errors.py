@@ -759,6 +759,15 @@ def rendered_traceback(error: BaseException) -> list[str]:
     return with_names_of_cells("".join(report.format())).splitlines()
 
 
+def chain_of(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error, then the one for which it was raised, and so on."""
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ or error.__context__
+
+
 def has_our_frames(trace: types.TracebackType | None) -> bool:
     """Return whether code of parallelz was running when an error was raised."""
     return any(frame.f_code.co_filename.startswith(PACKAGE_DIR) for frame, _ in walk_tb(trace))

@@ -3,7 +3,7 @@
 import pytest
 
 from parallelz import AsyncResult, Client, Cluster, ClusterError
-from parallelz.store.result_cache import cache_of
+from parallelz.cache.storage import cache_of
 
 
 def test_a_key_for_ssh_needs_a_server(tmp_path):

@@ -9,9 +9,9 @@ import pytest
 
 from parallelz.client.results.parts import is_part, join
 from parallelz.client.wire.outgoing.copies import Copies
-from parallelz.engine.isolation.seeding import generators_kept
 from parallelz.parallel_map.bare.board import _number_codes
 from parallelz.parallel_map.comparing import differences
+from parallelz.seeds.seeding import generators_kept
 from parallelz.serialize.by_value.pickler import reduce_memoryview
 from parallelz.serialize.fingerprints.values import ValueHasher
 

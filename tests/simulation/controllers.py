@@ -18,11 +18,11 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.membership import Verdict
 from parallelz.controller.options import ControllerLimits
-from parallelz.core.placement import SCHEMES, LeastLoad, Room
 from parallelz.errors import ParallelzError
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import PeerInfo
+from parallelz.scheduler.placement import SCHEMES, LeastLoad, Room
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.system.restart_limit import RestartLimit
 from parallelz.transport.security import ClusterSecrets

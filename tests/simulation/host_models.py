@@ -6,11 +6,11 @@ import hashlib
 from collections import Counter, deque
 from functools import partial
 
-from parallelz.core.events import EngineArrived
 from parallelz.ids import number_of, session_of
 from parallelz.protocol import messages as m
 from parallelz.protocol import transfers as t
 from parallelz.protocol.held import Marker, first_marker, key_of, marker_in, markers_for
+from parallelz.scheduler.events import EngineArrived
 from parallelz.store.argument_files import StoredFile
 
 DIGEST = b"f"

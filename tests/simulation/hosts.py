@@ -1,9 +1,10 @@
 """Large data on several hosts under faults: ``python -m simulation.hosts FIRST_SEED COUNT``.
 
-The controller's tasks, transfers and core are the real ones. Engines, depots and the client are
-models that keep to the protocol. Each connection delivers in order, and a seed decides which
-one delivers next, what the program submits, and what breaks. The controller restarts amid
-tasks, transfers and hand-overs; a model of the history gives it the unfinished tasks.
+The controller's tasks, transfers and scheduler are the real ones. Engines, depots and the
+client are models that keep to the protocol. Each connection delivers in order, and a seed
+decides which one delivers next, what the program submits, and what breaks. The controller
+restarts amid tasks, transfers and hand-overs; a model of the history gives it the unfinished
+tasks.
 
 Transfers break, hosts are full, drained or lost, and files vanish. Every task must end once,
 with the right value or a cause, and nothing may be held at the end.
@@ -23,14 +24,14 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd, Tick
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import number_of
 from parallelz.protocol import messages as m
 from parallelz.protocol import transfers as t
 from parallelz.protocol.envelope import Envelope
 from parallelz.protocol.messages import EngineDied
 from parallelz.protocol.roles import ToClient, ToDepot, ToEngine
+from parallelz.scheduler.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd, Tick
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.transport.security import ClusterSecrets
 from simulation.host_models import DIGEST, Client, Disk, Engine, Host
 from simulation.invariants import payload_count, validate

@@ -1,23 +1,23 @@
-"""What must hold inside the core after every event, and in a controller that is idle."""
+"""What must hold inside the scheduler after every event, and in a controller that is idle."""
 
 from __future__ import annotations
 
 from parallelz.controller.controller import Controller
 from parallelz.controller.tasks import Tasks
-from parallelz.core.batch import is_particular
-from parallelz.core.credit import PLACED_COUNT_MAX
-from parallelz.core.hosts import options_of
-from parallelz.core.live_tasks import LiveTasks
-from parallelz.core.locations import Locations
-from parallelz.core.needs import needs_of
-from parallelz.core.planner import Planner, _reserves
-from parallelz.core.roster import Roster
-from parallelz.core.scheduler import Scheduler
-from parallelz.core.task import ENDED, PLACED, READY, WAITING
+from parallelz.scheduler.batch import is_particular
+from parallelz.scheduler.credit import PLACED_COUNT_MAX
+from parallelz.scheduler.hosts import options_of
+from parallelz.scheduler.live_tasks import LiveTasks
+from parallelz.scheduler.locations import Locations
+from parallelz.scheduler.needs import needs_of
+from parallelz.scheduler.planner import Planner, _reserves
+from parallelz.scheduler.roster import Roster
+from parallelz.scheduler.scheduler import Scheduler
+from parallelz.scheduler.task import ENDED, PLACED, READY, WAITING
 
 
 def validate(scheduler: Scheduler) -> None:
-    """Check every invariant of the core; takes time linear in the number of tasks."""
+    """Check every invariant of the scheduler; takes time linear in the number of tasks."""
     board = scheduler.board
     queued: dict[int, int] = {}  # by identity
     for queue in (

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from fractions import Fraction
 
-from parallelz.core.batch import Batch
-from parallelz.core.events import Action, PlaceBatch
-from parallelz.core.needs import needs_of
-from parallelz.core.planner import RETRY_PATIENCE_S
-from parallelz.core.roster import Engine
-from parallelz.core.scheduler import Scheduler
 from parallelz.protocol.messages import TaskOptions
+from parallelz.scheduler.batch import Batch
+from parallelz.scheduler.events import Action, PlaceBatch
+from parallelz.scheduler.needs import needs_of
+from parallelz.scheduler.planner import RETRY_PATIENCE_S
+from parallelz.scheduler.roster import Engine
+from parallelz.scheduler.scheduler import Scheduler
 from simulation.work import HOST_BYTES, HOST_CORES
 
 

@@ -1,8 +1,8 @@
-"""What must be true of the core's decisions: of orders to stop, retries, time and precedence.
+"""What must be true of the scheduler's decisions: stopping, retries, time and precedence.
 
 Each of these can be told exactly, as they compare what was decided with what was known then
 (`watch.Snapshot`), with what the engines saw (`work.Witness`), or with the moves of all tasks
-in their order (`core.board.Board.moves`).
+in their order (`scheduler.board.Board.moves`).
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from parallelz.core.board import Move
-from parallelz.core.stopping import INTERRUPT_GRACE_S
-from parallelz.core.task import TaskState
 from parallelz.ids import EngineId, SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.messages import Dependency, EngineInfo, TaskOptions
+from parallelz.scheduler.board import Move
+from parallelz.scheduler.stopping import INTERRUPT_GRACE_S
+from parallelz.scheduler.task import TaskState
 from simulation.timeline import WALL_CLOCK_ORIGIN_S
 from simulation.watch import Decision, Snapshot
 from simulation.work import BUSY_S, HOST_BYTES, Plan, Run, Witness

@@ -1,9 +1,9 @@
 """A whole cluster under faults, from a seed.
 
-The controller, its core, the links, the engine's queue and the recorder are the real ones; the
-network, time and processes are simulated. A simulation runs its workload under `Faults`, then
-the network heals, and when all is quiet the promises of `promises.Promises` are checked. The
-same seed gives the same journal, so that whatever is found can be looked at again:
+The controller, its scheduler, the links, the engine's queue and the recorder are the real ones;
+the network, time and processes are simulated. A simulation runs its workload under `Faults`,
+then the network heals, and when all is quiet the promises of `promises.Promises` are checked.
+The same seed gives the same journal, so that whatever is found can be looked at again:
 
     python tests/simulate.py --seed 17
     python tests/simulate.py --start 0 --count 200
@@ -21,10 +21,10 @@ from typing import TypeVar
 
 from parallelz.controller.controller import Controller
 from parallelz.controller.membership import Verdict
-from parallelz.core.board import STORY_LENGTH_MAX
 from parallelz.errors import ParallelzError
 from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import PeerInfo
+from parallelz.scheduler.board import STORY_LENGTH_MAX
 from simulation.clients import SimClient
 from simulation.contract import Contract
 from simulation.controllers import Controllers
@@ -400,7 +400,7 @@ class Simulation:
         return [*unrest, *self._unsettled_actors()]
 
     def _unsettled_actors(self) -> Iterator[str]:
-        """Yield the actors that outlive their clients, or of which the core is mistaken."""
+        """Yield the actors that outlive their clients, or that the scheduler has wrong."""
         living = {client.session_id for client in self.clients if client.is_alive}
         kept = {k: e.session_id for e in self.engines if e.is_alive for k in e.actors}
         yield from (f"the actor {k} is open" for k in kept if session_of(k) not in living)

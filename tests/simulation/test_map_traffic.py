@@ -1,4 +1,4 @@
-"""Long maps in simulated time: the real core and rule for reports, and models of engines."""
+"""Maps in simulated time: the real scheduler and rule for reports, and models of engines."""
 
 import random
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from parallelz.core.task import TaskState
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import Dependency, EngineInfo, PeerInfo, TaskOptions
+from parallelz.scheduler.task import TaskState
 from simulation.rules import MoveRules, Rules, Transition
 from simulation.watch import Decision, Loss, Placement, Snapshot
 from simulation.work import Plan, Run, SimWork, Witness

@@ -1,4 +1,4 @@
-"""What the core was told and what it decided, seen from outside.
+"""What the scheduler was told and what it decided, seen from outside.
 
 `WatchedScheduler` is the real one, between two looks at what passes: events in, actions out. So
 promises can be checked of what no client hears of, and where no history is kept.
@@ -9,17 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from parallelz.core.events import (
-    Action,
-    ClientForgotten,
-    EndBatch,
-    EngineArrived,
-    Event,
-    PlaceBatch,
-)
-from parallelz.core.placement import Draw, Room
-from parallelz.core.scheduler import Scheduler
-from parallelz.core.task import TaskState
 from parallelz.ids import (
     EngineId,
     SessionId,
@@ -44,6 +33,17 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskFinished,
 )
+from parallelz.scheduler.events import (
+    Action,
+    ClientForgotten,
+    EndBatch,
+    EngineArrived,
+    Event,
+    PlaceBatch,
+)
+from parallelz.scheduler.placement import Draw, Room
+from parallelz.scheduler.scheduler import Scheduler
+from parallelz.scheduler.task import TaskState
 from simulation.reservations import breaches
 
 
@@ -61,7 +61,7 @@ class Decision(NamedTuple):
     now_s: float
     status: Status
     engine_id: EngineId  # or NOWHERE
-    run_count: int  # as the core counts them
+    run_count: int  # as the scheduler counts them
 
 
 class Loss(NamedTuple):
@@ -131,7 +131,7 @@ class Snapshot:
     def see_event(
         self, scheduler: Scheduler, event: Event, source: SessionId, now_s: float
     ) -> None:
-        """Look at an event before the core does."""
+        """Look at an event before the scheduler does."""
         match event:
             case SubmitTask() | SubmitMap() | SubmitDirect():
                 self._see_submission(event, source, now_s)
@@ -215,7 +215,7 @@ class Snapshot:
     # -- what comes out --------------------------------------------------------------------
 
     def see_actions(self, actions: list[Action], now_s: float) -> None:
-        """Look at what the core has decided."""
+        """Look at what the scheduler has decided."""
         for action in actions:
             match action:
                 case PlaceBatch():

@@ -4,17 +4,9 @@ from __future__ import annotations
 
 import math
 
-from helpers_core import ME, ended, engine_session, finish, placed, task
+from helpers_scheduler import ME, ended, engine_session, finish, placed, task
 from simulation.invariants import validate
 
-from parallelz.core.demand import Demand
-from parallelz.core.events import (
-    EngineArrived,
-    Warn,
-)
-from parallelz.core.overview import overview
-from parallelz.core.scheduler import Scheduler
-from parallelz.core.story import why
 from parallelz.ids import task_id_of
 from parallelz.protocol.messages import (
     EngineInfo,
@@ -22,6 +14,14 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskOptions,
 )
+from parallelz.scheduler.demand import Demand
+from parallelz.scheduler.events import (
+    EngineArrived,
+    Warn,
+)
+from parallelz.scheduler.overview import overview
+from parallelz.scheduler.scheduler import Scheduler
+from parallelz.scheduler.story import why
 
 GB = 10**9
 

@@ -1,4 +1,4 @@
-"""The cluster around the core, as a state machine is to play it, and what the core promised it.
+"""The cluster around the scheduler, as a state machine plays it, and what it was promised.
 
 Engines are faithful where it matters: what is sent to one may still be on its way when it is
 asked back, what it sends may be on its way when it dies, and its work queue is the real one.
@@ -9,26 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from itertools import takewhile
 
-from helpers_core import NOBODY, engine_session
 from helpers_queue import batch_of
+from helpers_scheduler import NOBODY, engine_session
 from simulation.invariants import validate
 
-from parallelz.core.events import (
-    Action,
-    AskValues,
-    EndBatch,
-    EngineArrived,
-    Event,
-    KillEngine,
-    LookUpTasks,
-    PlaceBatch,
-    RecallTasks,
-    ReleaseEngine,
-    StopTask,
-    Warn,
-)
-from parallelz.core.scheduler import Scheduler
-from parallelz.core.task import Stop, TaskState
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import (
@@ -42,6 +26,22 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TaskOptions,
 )
+from parallelz.scheduler.events import (
+    Action,
+    AskValues,
+    EndBatch,
+    EngineArrived,
+    Event,
+    KillEngine,
+    LookUpTasks,
+    PlaceBatch,
+    RecallTasks,
+    ReleaseEngine,
+    StopTask,
+    Warn,
+)
+from parallelz.scheduler.scheduler import Scheduler
+from parallelz.scheduler.task import Stop, TaskState
 
 NOT_SET_UP = ErrorInfo("InitializerFailed", "the initializer load raised OSError")
 
@@ -60,19 +60,19 @@ class Known:
     refused: set[int] = field(default_factory=set)
     stop_asked: bool = False  # aborted or cancelled
     not_before_s: float = 0.0
-    where: int | None = None  # as far as the core has been told
+    where: int | None = None  # as far as the scheduler has been told
     ran_on: int | None = None
 
 
 @dataclass
 class SimulatedEngine:
-    """An engine, as far as the core can tell."""
+    """An engine, as far as the scheduler can tell."""
 
     info: EngineInfo
     inbox: list[PlaceBatch] = field(default_factory=list)
     queue: WorkQueue = field(default_factory=WorkQueue)
     running: QueuedTask | None = None
-    results: list[TaskFinished] = field(default_factory=list)  # on their way to the core
+    results: list[TaskFinished] = field(default_factory=list)  # on their way to the scheduler
     recalls: list[RecallTasks] = field(default_factory=list)
     started_count: int = 0
     is_draining: bool = False
@@ -82,7 +82,7 @@ class SimulatedEngine:
 
 
 class Cluster:
-    """Feeds the core, plays engines, and checks each action against what was promised."""
+    """Feeds the scheduler, plays engines, and checks each action against what was promised."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
@@ -313,7 +313,7 @@ class Cluster:
         self._start(number)
 
     def report(self, number: int, *, together: bool = False) -> None:
-        """Let an engine's first result reach the core, or all that can come with it."""
+        """Let an engine's first result reach the scheduler, or all that can come with it."""
         results = self.engines[number].results
         message = _first_batch(results) if together else None
         if message is not None:

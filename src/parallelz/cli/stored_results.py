@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from parallelz.cache.storage import Cache
 from parallelz.cli import common
 from parallelz.client.saved.hosts import ask_here
 from parallelz.client.saved.saved_map import SavedMap
@@ -16,7 +17,6 @@ from parallelz.errors import ParallelzError
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import printable
 from parallelz.store import saved_maps
-from parallelz.store.result_cache import Cache
 
 
 def results(args: argparse.Namespace) -> int:

@@ -12,7 +12,7 @@ The package has layers, and each imports only those below it::
     views/                          direct and balanced views, and their flags
     actors/  saved/  executors/     actors; ``save_as=``; `concurrent.futures` and joblib
     cache/                          ``cache=``
-    maps/                           dividing, feeding, seeding and reducing maps
+    maps/                           dividing, feeding and reducing maps
     results/                        `AsyncResult` and its subclasses
     wire/                           the connection, which sends calls and receives answers
 

@@ -546,7 +546,7 @@ class LocalControl:
     def _follow_demand(self, count_min: int) -> None:
         if self._count_max is not None:
             from parallelz.cluster.scaling.autoscaler import Autoscaler
-            from parallelz.core.demand import Demand
+            from parallelz.scheduler.demand import Demand
 
             most = max(count_min, self._count_max)
             demand = Demand(count_min, most, self.config.cluster.idle_timeout)

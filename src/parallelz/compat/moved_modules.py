@@ -20,8 +20,8 @@ from types import ModuleType
 from parallelz.compat.paths import PATHS
 from parallelz.system.python.after_import import call_after_import
 
-PICKLE_VERSION = 12
-"""The version of the names in today's pickles; the releases so far have 1 to 11.
+PICKLE_VERSION = 13
+"""The version of the names in today's pickles; the releases so far have 1 to 12.
 
 Increase it for each release whose pickles the previous one cannot load. Histories record it.
 """
@@ -106,7 +106,7 @@ MOVED = {
     # Since version 4
     "client.results.cached": "client.cache.results",
     "client.results.saved": "client.saved.reading",
-    "client.views.cache_entries": "client.cache.entries",
+    "client.views.cache_entries": "cache.entries",
     "client.views.caching": "client.cache.calls",
     "client.views.executor": "client.executors.executor",
     "client.views.imap": "client.maps.imap",
@@ -116,7 +116,7 @@ MOVED = {
     "client.views.pool_jobs": "client.pool.jobs",
     "client.views.reduction": "client.maps.reduction",
     "client.views.saving": "client.saved.saving",
-    "client.views.seeds": "client.maps.seeds",
+    "client.views.seeds": "seeds.streams",
     "pool_forks": "pool.forks",
     # Since version 5
     "client.pool": "client.view_pool",
@@ -152,6 +152,12 @@ MOVED = {
     "parallel_map.providers.block": "parallel_map.cluster.providers.block",
     "parallel_map.providers.kept_cluster": "parallel_map.cluster.providers.kept_cluster",
     "parallel_map.workers": "parallel_map.cluster.workers",
+    # Since version 12
+    "client.maps.seeds": "seeds.streams",
+    "core": "scheduler",
+    "core.placement": "scheduler.placement",
+    "engine.isolation.seeding": "seeds.seeding",
+    "store.result_cache": "cache.storage",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

@@ -1,8 +1,8 @@
 """The controller's loop, the only place where decisions meet sockets and time.
 
-Each turn handles the messages that have arrived, lets the core decide, and sends at most one
-envelope to each peer. Batches arise because a turn drains the socket. The loop waits for them
-only while many engines are stocked with the tasks of maps, and nothing else goes on. While
+Each turn handles the messages that have arrived, lets the scheduler decide, and sends at most
+one envelope to each peer. Batches arise because a turn drains the socket. The loop waits for
+them only while many engines are stocked with the tasks of maps, and nothing else goes on. While
 a lone task goes back and forth, it passes messages on first (see `Tasks`), and stays awake.
 """
 
@@ -32,8 +32,6 @@ from parallelz.controller.restart.restoring import Restoring
 from parallelz.controller.shared_memory import SharedMemory
 from parallelz.controller.stalls import DeadlockDetector, ExpectedEngines
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import Tick
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, check_counts, decode_raw, pack
@@ -71,6 +69,8 @@ from parallelz.protocol.roles import (
     FromRecorder,
     FromSupervisor,
 )
+from parallelz.scheduler.events import Tick
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.system.machine.clocks import awake_s
 from parallelz.system.processes.parenthood import is_orphan
 from parallelz.transport.host_router import HostRouter, MessageRouter, open_router

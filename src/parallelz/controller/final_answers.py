@@ -10,9 +10,6 @@ from parallelz.controller.history.saving import Saving, ends_in
 from parallelz.controller.host_data.inputs import Inputs
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.work import KeptResult
-from parallelz.core.events import (
-    EndBatch,
-)
 from parallelz.ids import (
     EngineId,
     SessionId,
@@ -29,6 +26,9 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 from parallelz.protocol.slices import payload_of, with_frames
+from parallelz.scheduler.events import (
+    EndBatch,
+)
 
 
 class FinalAnswers:
@@ -40,7 +40,7 @@ class FinalAnswers:
     Attributes
     ----------
     sent_early
-        The task whose client has its answer already, until the core has booked it.
+        The task whose client has its answer already, until the scheduler has booked it.
     """
 
     def __init__(

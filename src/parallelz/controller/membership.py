@@ -23,7 +23,6 @@ from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.pauses import Pauses
 from parallelz.controller.requests import Requests
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import ClientForgotten, EngineArrived, EngineReachability
 from parallelz.ids import SessionId
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
 from parallelz.protocol.messages import (
@@ -39,6 +38,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.safe_strings import printable
+from parallelz.scheduler.events import ClientForgotten, EngineArrived, EngineReachability
 from parallelz.system.files.descriptors import LIMIT_ADVICE, open_files_max
 from parallelz.system.output.last_words import quote_of_rank
 from parallelz.system.processes.job_control import advice_for_stopped
@@ -125,9 +125,10 @@ class Membership:
         Broken connections that may have unread messages: by routing id, the count of arrivals
         when they last delivered one. While there are any, call `note_arrival`.
     before_forgetting
-        Called before the core forgets a client, with its id and the time.
+        Called before the scheduler forgets a client, with its id and the time.
     after_loss
-        Called when the core has handled the loss of an engine, which is yet to be recorded.
+        Called when the scheduler has handled the loss of an engine, which is yet to be
+        recorded.
     """
 
     def __init__(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from parallelz.controller.links.sessions import Sessions
-from parallelz.core.roster import Engine, Roster
 from parallelz.ids import SessionId, TaskId, session_of
 from parallelz.protocol.messages import CloseActor
+from parallelz.scheduler.roster import Engine, Roster
 
 PERIOD_S = 0.5
 

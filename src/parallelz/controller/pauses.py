@@ -8,8 +8,8 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.options import ControllerLimits
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import EnginePaused
 from parallelz.protocol.messages import Notice
+from parallelz.scheduler.events import EnginePaused
 
 GOING_ON = (
     "\nparallelz: the engines keep running the tasks of this program while it is stopped\n"

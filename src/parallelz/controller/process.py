@@ -17,11 +17,11 @@ import msgspec
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_parser
-from parallelz.core.placement import Room, scheme_named
 from parallelz.errors import ClusterError
 from parallelz.options.history import HistoryOptions, to_store
 from parallelz.options.option import as_arguments, from_json
 from parallelz.options.scheduler import UnknownScheme
+from parallelz.scheduler.placement import Room, scheme_named
 from parallelz.system.files.descriptors import allow_open_files
 from parallelz.system.output.log_tee import LOG_FORMAT, copy_log, treat_stderr_as_log
 from parallelz.system.processes import children

@@ -15,18 +15,6 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.stalls import QueuedJobs
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import EnginesDismissed, EnginesMissed
-from parallelz.core.overview import overview
-from parallelz.core.scheduler import Scheduler
-from parallelz.core.story import (
-    dump,
-    expected_durations,
-    is_running,
-    queue_status,
-    story_lines,
-    why,
-    why_stuck,
-)
 from parallelz.ids import EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.buffers import Buffer
@@ -73,6 +61,18 @@ from parallelz.protocol.messages import (
     Usage,
     WidgetsChanged,
     WidgetsUsed,
+)
+from parallelz.scheduler.events import EnginesDismissed, EnginesMissed
+from parallelz.scheduler.overview import overview
+from parallelz.scheduler.scheduler import Scheduler
+from parallelz.scheduler.story import (
+    dump,
+    expected_durations,
+    is_running,
+    queue_status,
+    story_lines,
+    why,
+    why_stuck,
 )
 
 END_GRACE_S = 2.0

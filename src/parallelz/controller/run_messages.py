@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from parallelz.controller.host_data.staging import Stage
 from parallelz.controller.work import KeptResult, Work
-from parallelz.core.events import PlaceBatch
 from parallelz.ids import Digest, task_id_of
 from parallelz.protocol.envelope import Sender
 from parallelz.protocol.messages import Input, RunBatch, RunTask
 from parallelz.protocol.slices import Items, for_message, payload_of
+from parallelz.scheduler.events import PlaceBatch
 
 
 class Runs:

@@ -16,9 +16,9 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import RecorderProcess, Recording
 from parallelz.controller.memory import reuse_memory
 from parallelz.controller.options import ControllerOptions
-from parallelz.core.placement import Room
-from parallelz.core.scheduler import Scheduler
 from parallelz.options.history import HistoryOptions
+from parallelz.scheduler.placement import Room
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.system.processes import children
 from parallelz.system.processes.job_control import write_to_stderr_of

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import EnginesMissed
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
 from parallelz.protocol.answers import NO_ENGINES
 from parallelz.protocol.messages import Notice, Offer
+from parallelz.scheduler.events import EnginesMissed
+from parallelz.scheduler.scheduler import Scheduler
 
-POLL_PERIOD_S = 0.8  # the core warns users at the second poll
+POLL_PERIOD_S = 0.8  # the scheduler warns users at the second poll
 FAILED_GRACE_S = 3.0  # for other supervisors to join
 NOBODY_STARTS = "nobody starts others in their place"
 
@@ -122,7 +122,7 @@ class QueuedJobs:
         self._source, self._why = source, why
         if why and not self._scheduler.roster.engines:
             waiting = self._sessions.by_id.keys() & self._scheduler.board.tasks.clients()
-            # It begins like the core's warning before it, so that the same filter applies.
+            # It begins like the scheduler's warning before it, so that the same filter applies.
             start = "tasks wait: " if self._scheduler.roster.last_loss else ""
             notice = Notice(start + self.explained(NO_ENGINES))
             for client in waiting - self._warned:

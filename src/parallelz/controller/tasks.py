@@ -1,6 +1,6 @@
-"""The payloads of live tasks, and the actions that the core orders for them.
+"""The payloads of live tasks, and the actions that the scheduler orders for them.
 
-The core only sees headers. The payloads stay here, unread, until their task has ended.
+The scheduler only sees headers. The payloads stay here, unread, until their task has ended.
 """
 
 from __future__ import annotations
@@ -21,23 +21,6 @@ from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.run_messages import Runs
 from parallelz.controller.work import KeptResult, Work
-from parallelz.core.batch import Batch
-from parallelz.core.events import (
-    Action,
-    AskValues,
-    EndBatch,
-    Event,
-    KillEngine,
-    LookUpTasks,
-    MeasureHost,
-    PlaceBatch,
-    RecallTasks,
-    ReleaseEngine,
-    StopTask,
-    Warn,
-)
-from parallelz.core.progress import Tallies
-from parallelz.core.scheduler import Scheduler
 from parallelz.errors import UnknownFunction
 from parallelz.ids import (
     NOWHERE,
@@ -78,6 +61,23 @@ from parallelz.protocol.messages import (
     TraceTasks,
 )
 from parallelz.protocol.slices import Items, Pickles, with_frames
+from parallelz.scheduler.batch import Batch
+from parallelz.scheduler.events import (
+    Action,
+    AskValues,
+    EndBatch,
+    Event,
+    KillEngine,
+    LookUpTasks,
+    MeasureHost,
+    PlaceBatch,
+    RecallTasks,
+    ReleaseEngine,
+    StopTask,
+    Warn,
+)
+from parallelz.scheduler.progress import Tallies
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.store.restored import RestoredTask
 
 
@@ -121,7 +121,7 @@ class Tasks:
         self._later: deque[Event] = deque()  # events caused by actions
         self._is_to_place = False
         self._flush = flush
-        # The task that was sent early, until the core has booked it.
+        # The task that was sent early, until the scheduler has booked it.
         self._sent_early: PlaceBatch | None = None
         self._tallies = Tallies()
         self.saving = Saving(recording)

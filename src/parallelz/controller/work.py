@@ -8,11 +8,11 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz.controller.links.sessions import Definition
-from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.slices import Items
+from parallelz.scheduler.progress import Tally
 from parallelz.store.record import keeps
 
 

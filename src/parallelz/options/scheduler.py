@@ -1,4 +1,4 @@
-"""Options of the scheduler; `core.placement` has the schemes themselves."""
+"""Options of the scheduler; `scheduler.placement` has the schemes themselves."""
 
 from __future__ import annotations
 

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.failure_table import items_in
-from parallelz.engine.isolation import seeding
 from parallelz.errors import EngineError, ParallelzError, RemoteError
 from parallelz.parallel_map.comparing import RELATIVE_TOLERANCE, Difference, differences
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.threads import coroutines
 from parallelz.protocol.safe_strings import arguments_text, brief_repr, counted
+from parallelz.seeds import seeding
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.system.output.safe_writes import write_news, write_safely
 from parallelz.system.output.warn_user import warn_user

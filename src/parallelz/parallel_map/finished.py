@@ -6,11 +6,11 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from parallelz.client.maps.seeds import Streams
 from parallelz.errors import ParallelzError
 from parallelz.ipython_shell import is_interactive, running_shell
 from parallelz.parallel_map.map_errors import add_note
 from parallelz.protocol.safe_strings import counted
+from parallelz.seeds.streams import Streams
 from parallelz.system.output.safe_writes import write_safely
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python.lending import is_on_engine

@@ -23,11 +23,11 @@ from typing import (
 )
 
 from parallelz.client.maps.arguments import length_of
-from parallelz.client.maps.seeds import Seed
 from parallelz.errors import is_parallelz_error
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.map_call import MapCall, Options, RareOptions
 from parallelz.parallel_map.map_errors import note_cut_files, prepare_display
+from parallelz.seeds.streams import Seed
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex, TypedDict
 
 from parallelz.client.maps.arguments import check_keywords, check_lengths
 from parallelz.client.maps.partition import check_chunksize, check_sequences
-from parallelz.client.maps.seeds import Seed, streams_of
 from parallelz.client.results.parts import kind_of
 from parallelz.client.views.flags import checked_label, flags_of, options_of
 from parallelz.errors import ParallelzError
@@ -18,6 +17,7 @@ from parallelz.parallel_map.destination_options import without_negative_n
 from parallelz.pool.start_methods import check_context
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.protocol.tags import TagValue
+from parallelz.seeds.streams import Seed, streams_of
 from parallelz.settings import MAP_OPTIONS_VARIABLE, TASK_CLUSTER_VARIABLE
 from parallelz.system.output.warn_user import warn_user
 from parallelz.warning_categories import UsageWarning
@@ -188,7 +188,7 @@ class MapCall(NamedTuple):
         checked_label("label", flags.get("label"))
         streams_of(flags.get("seed"))
         if "cache" in flags:
-            from parallelz.store.result_cache import cache_of
+            from parallelz.cache.storage import cache_of
 
             cache_of(flags["cache"])
         if self.flags.keys() <= _NAMED_FLAGS and flags.keys() <= {*PLAIN_FLAGS, "cache"}:

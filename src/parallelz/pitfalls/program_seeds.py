@@ -1,6 +1,6 @@
 """Finds the global random generators that the program has seeded, as by ``random.seed(1)``.
 
-Workers do not follow such a seed, so `engine.isolation.draws` warns if a task draws from them.
+Workers do not follow such a seed, so `seeds.draws` warns if a task draws from them.
 """
 
 from __future__ import annotations

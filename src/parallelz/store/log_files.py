@@ -25,6 +25,9 @@ _HEADER = struct.Struct("<4s16sIQII")
 _CHECKED_BYTES = _HEADER.size - 4
 _SEARCH_BYTES = 1024 * 1024
 
+AUXILIARY = b"\0aux"
+"""The end of the keys of records that do not count as results."""
+
 Stored = tuple[bytes, Sequence[Frame]]
 """A pickled result: its data and its frames."""
 

@@ -36,8 +36,7 @@ from parallelz.ids import SessionId, digest_of
 from parallelz.protocol.buffers import Frame
 from parallelz.protocol.messages import TaskEnded, TaskOptions
 from parallelz.protocol.safe_strings import brief_repr
-from parallelz.store.log_files import pieces_of, removed_if_empty
-from parallelz.store.result_cache import AUXILIARY
+from parallelz.store.log_files import AUXILIARY, pieces_of, removed_if_empty
 from parallelz.system.files import open_fd, rename
 from parallelz.system.files.privacy import command_to_protect, is_private, make_private_dir
 from parallelz.system.files.syncing import sync_file, sync_folder

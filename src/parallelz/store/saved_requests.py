@@ -20,8 +20,7 @@ import msgspec
 
 from parallelz.protocol.safe_strings import printable
 from parallelz.store import saved_maps
-from parallelz.store.log_files import Location, open_own, read_body, records_in
-from parallelz.store.result_cache import AUXILIARY
+from parallelz.store.log_files import AUXILIARY, Location, open_own, read_body, records_in
 from parallelz.store.saved_maps import About, ShelfName
 from parallelz.system.files.privacy import access_of, is_private
 from parallelz.system.files.syncing import refresh_folder

@@ -7,10 +7,10 @@ import pytest
 from parallelz.controller.history.lookups import ASK_AGAIN_PERIOD_S, ON_ITS_WAY_S, LookUps
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import UNKNOWN_PEER, Session, Sessions
-from parallelz.core.events import EndsFound, LookUpTasks
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.protocol.messages import Dependency, SubmitTask, TaskOptions
+from parallelz.scheduler.events import EndsFound, LookUpTasks
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.transport.security import ClusterSecrets
 
 ME, YOU = SessionId("me"), SessionId("you")

@@ -20,10 +20,10 @@ from helpers_web_service import KEY, OTHER_KEY, defined
 
 import parallelz
 from parallelz import CorrectnessWarning, PerformanceWarning
+from parallelz.cache.on_threads import caught_errors
+from parallelz.cache.on_threads.side_effects import SideEffects
+from parallelz.cache.storage import Shelf
 from parallelz.errors import CannotCache
-from parallelz.parallel_map.threads import caught_errors
-from parallelz.parallel_map.threads.side_effects import SideEffects
-from parallelz.store.result_cache import Shelf
 
 TIMEOUT_S = 60
 
@@ -356,7 +356,7 @@ def count(x):
 
 @pytest.mark.parametrize("memoized", [False, True])
 def test_the_advice_for_a_closure_with_too_many_files_works(cached_map, monkeypatch, memoized):
-    monkeypatch.setattr("parallelz.engine.isolation.observing.REMEMBERED_MAX", 2)
+    monkeypatch.setattr("parallelz.cache.watching.observing.REMEMBERED_MAX", 2)
     source = """
 import functools, pathlib
 def main(memoized):

@@ -14,8 +14,8 @@ import pytest
 from helpers_gate import wait_at
 
 from parallelz import Client, Cluster, ClusterError, interactive
-from parallelz.core.demand import Change, Demand
 from parallelz.ids import EngineId
+from parallelz.scheduler.demand import Change, Demand
 
 pytestmark = pytest.mark.process
 

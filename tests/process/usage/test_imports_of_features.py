@@ -8,13 +8,14 @@ import pytest
 pytestmark = pytest.mark.process
 
 UNUSED = (
+    "parallelz.cache",
     "parallelz.client.actors",
     "parallelz.client.cache",
     "parallelz.client.executors",
     "parallelz.client.performance",
     "parallelz.client.saved",
     "parallelz.client.sidecars",
-    "parallelz.core",
+    "parallelz.scheduler",
     "parallelz.dashboard",
     "parallelz.sidecars",
     "parallelz.store",

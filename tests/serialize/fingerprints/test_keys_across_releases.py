@@ -21,6 +21,7 @@ DIGESTS_OF_0_6 = {
     "finished_results": "dcd1f13f169c4c46d3e15e078869a280",
     "rng": "d39396fa954b04673a345b316e55c758",
     "cores": "76ae1120d031ea0732f4c5dc90e73e2d",
+    "Cache": "4be539a866579d11017240e166048b1c",
     "Client": "ac9e7b32dbb48e82c2b7f105c80080ff",
     "Cluster": "f35c4a325d0aa374d7c0b4fbdab3691d",
     "Pool": "f0b81e5bcc28aaabcc732463358319f0",

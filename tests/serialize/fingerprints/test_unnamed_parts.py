@@ -11,8 +11,8 @@ import pytest
 from numpy.random import MT19937, RandomState
 
 from parallelz import CannotCache
-from parallelz.client.cache import reading_notice
-from parallelz.engine.isolation.loaded_code import check_data
+from parallelz.cache import reading_notice
+from parallelz.cache.watching.loaded_code import check_data
 from parallelz.serialize.fingerprints import found_by_name
 from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.fingerprints.uses import Surroundings

@@ -13,9 +13,10 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, cast
 
+from parallelz.cache.messages import not_kept_text, program_text, refusal_for
+from parallelz.cache.storage import Cache, name_of
 from parallelz.client.cache.engines import Engines
 from parallelz.client.cache.lookup import GROUP_MAX, Lookup, calls_of
-from parallelz.client.cache.messages import not_kept_text, program_text, refusal_for
 from parallelz.client.cache.results import (
     CachedMapResult,
     CachedResult,
@@ -31,7 +32,6 @@ from parallelz.client.maps.imap import Feed, LazyMapIterator
 from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import items_named
 from parallelz.client.maps.passing import passed
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.task_group import TaskRef, cancel_soon, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
@@ -40,6 +40,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.protocol.messages import TaskOptions
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.fingerprints.agreement import report_in
 from parallelz.serialize.fingerprints.calls import Context
 from parallelz.serialize.functions.definitions import observed
@@ -49,7 +50,6 @@ from parallelz.serialize.map_data.shared_values import COUNT_MIN, repeated_in
 from parallelz.serialize.payload import BOUND, Call
 from parallelz.serialize.references import Reference
 from parallelz.store.log_files import Stored
-from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
 from parallelz.warning_categories import CorrectnessWarning
 

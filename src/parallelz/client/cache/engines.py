@@ -7,7 +7,8 @@ from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from parallelz.client.cache.files import FileSource
+from parallelz.cache.files import FileSource
+from parallelz.cache.storage import name_of
 from parallelz.client.wire.outgoing.arguments import pickling
 from parallelz.errors import CannotCache
 from parallelz.serialize.by_value.writers import assigned_by_function
@@ -18,7 +19,6 @@ from parallelz.serialize.fingerprints.surplus import INITIALIZER
 from parallelz.serialize.payload import Call
 from parallelz.serialize.setups.engine_names import EngineNames
 from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
-from parallelz.store.result_cache import name_of
 
 
 class Engines(NamedTuple):

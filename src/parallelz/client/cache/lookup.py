@@ -9,14 +9,15 @@ from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from parallelz.cache.entries import Entries, FormerEntries, Located, read_located
+from parallelz.cache.messages import MissReasons, refusal_for
+from parallelz.cache.reading_notice import ReadingNotice
+from parallelz.cache.storage import Cache, name_of
 from parallelz.client.cache.engines import Engines, check_engines
-from parallelz.client.cache.entries import Entries, FormerEntries, Located, read_located
-from parallelz.client.cache.messages import MissReasons, refusal_for
-from parallelz.client.cache.reading_notice import ReadingNotice
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.wire.outgoing.arguments import pickling
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.fingerprints.calls import DIGEST_START, CallKeys, Context, add_digests
 from parallelz.serialize.fingerprints.changed_modules import ChangeDigests
 from parallelz.serialize.fingerprints.engine_versions import EngineVersions
@@ -25,7 +26,6 @@ from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.module_state.reads import some_rows_of
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.store.log_files import Stored
-from parallelz.store.result_cache import Cache, name_of
 from parallelz.system.memory.gc_pause import collection_paused
 
 if TYPE_CHECKING:

@@ -14,7 +14,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from parallelz.client.cache.files import Files
+from parallelz.cache.files import Files
+from parallelz.cache.questions import (
+    Answers,
+    Directories,
+    Question,
+    packed_questions,
+    unpacked_answers,
+)
 from parallelz.client.cache.results import cache_use_of
 from parallelz.client.engines import listed
 from parallelz.client.results.async_result import AsyncResult
@@ -23,13 +30,6 @@ from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.errors import CannotCache, EngineError, RemoteError
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskFiles
-from parallelz.serialize.fingerprints.questions import (
-    Answers,
-    Directories,
-    Question,
-    packed_questions,
-    unpacked_answers,
-)
 from parallelz.serialize.fingerprints.uses import working_directory
 from parallelz.serialize.functions.definitions import named_definition
 from parallelz.serialize.payload import PLAIN

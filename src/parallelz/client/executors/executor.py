@@ -17,7 +17,6 @@ from typing import Any, Generic, SupportsIndex, TypeVar, cast
 from parallelz.client.maps.imap import Feed, Group, Show, submitter_of
 from parallelz.client.maps.map_function import MapFunction
 from parallelz.client.maps.partition import check_iterable
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import LINES_MAX, OutputEcho, echo_outputs
 from parallelz.client.results.task_group import (
@@ -42,6 +41,7 @@ from parallelz.options.values import integer_of
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent

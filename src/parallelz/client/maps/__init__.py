@@ -1,8 +1,8 @@
 """The code that all maps on a cluster share, whether a view, a pool or an executor runs them.
 
-`partition` reads and divides the input, `imap` feeds lazy maps, `seeds` gives each call its
-random stream, and `reduction` combines the results. `map_function` adds the parts of the script
-that the function finds without naming them, such as ``limit`` in ``query("a < @limit")``.
+`partition` reads and divides the input, `imap` feeds lazy maps, and `reduction` combines the
+results. `map_function` adds the parts of the script that the function finds without naming
+them, such as ``limit`` in ``query("a < @limit")``.
 
 For `parallelz.map`, `passing` avoids pickling the same data for each item; see
 `serialize.map_data`. `parallelz.imap` does so only with ``copy=False``, because the user's loop

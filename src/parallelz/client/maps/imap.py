@@ -30,7 +30,6 @@ from parallelz.client.maps.partition import (
     chunk_call,
     numbering_items,
 )
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.maps.spare_items import is_fixed, spare_count
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, notes_on
@@ -58,6 +57,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import is_parallelz_error
 from parallelz.options.values import integer_of
 from parallelz.pitfalls.linter import watching_variables
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.lazy_input.growing import growing_in, is_any_dry
 from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.lazy_input.undo_log import UndoLog

@@ -8,6 +8,7 @@ from types import FunctionType
 
 import msgspec
 
+from parallelz.cache.storage import name_of
 from parallelz.client.saved.saved_map import SavedMap
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import pickling
@@ -25,7 +26,6 @@ from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.setups.engine_names import is_exact
 from parallelz.serialize.stored.names import named
 from parallelz.store.log_files import Stored
-from parallelz.store.result_cache import name_of
 from parallelz.store.saved_maps import key_of
 
 NAMED_MAX = 4  # changes in one message

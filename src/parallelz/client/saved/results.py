@@ -15,8 +15,7 @@ from parallelz.errors import ClientClosed, ClusterError, SerializationError
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import Frame
 from parallelz.protocol.messages import TaskEnded
-from parallelz.store.log_files import Location, Stored
-from parallelz.store.result_cache import AUXILIARY
+from parallelz.store.log_files import AUXILIARY, Location, Stored
 from parallelz.store.saved_maps import (
     decode_end,
     failure_key,

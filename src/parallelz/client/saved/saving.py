@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from parallelz.cache.storage import name_of
 from parallelz.client import history
 from parallelz.client.maps.partition import items_named
 from parallelz.client.results.async_result import AsyncResult
@@ -35,7 +36,6 @@ from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.whole_script import without_script
 from parallelz.serialize.payload import Call
 from parallelz.store import saved_maps
-from parallelz.store.result_cache import name_of
 from parallelz.store.saved_maps import About, Attempt
 from parallelz.store.saved_requests import CheckFree, Create, Delete, Publish, Write
 from parallelz.system.files.privacy import make_private_dir

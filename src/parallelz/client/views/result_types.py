@@ -12,12 +12,12 @@ from typing import Any, Literal, SupportsIndex, TypedDict, TypeVar, Unpack, over
 
 from parallelz.client.cache.calls import CacheChoice
 from parallelz.client.maps.imap import MaxOutstanding
-from parallelz.client.maps.seeds import Seed
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.protocol.tags import TagValue
+from parallelz.seeds.streams import Seed
 
 R = TypeVar("R")
 

@@ -10,7 +10,6 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function, original_of
@@ -18,6 +17,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import is_parallelz_error
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import TaskOptions
+from parallelz.seeds.streams import Streams
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import PLAIN, Call
 

@@ -38,7 +38,6 @@ from parallelz.client.maps.partition import (
     check_sequences,
     partition,
 )
-from parallelz.client.maps.seeds import Seed, Streams, streams_of
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import (
@@ -91,6 +90,7 @@ from parallelz.options.map_mode import DEFAULT_MODE, MapMode
 from parallelz.pitfalls.linter import check_cached_chunks, watching_variables
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.tags import TagValue
+from parallelz.seeds.streams import Seed, Streams, streams_of
 from parallelz.serialize.functions.definitions import builtin_task, named_definition
 from parallelz.serialize.lazy_input.passive import are_in_memory
 from parallelz.serialize.lazy_input.undo_log import columns_as_read
@@ -100,13 +100,13 @@ from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.system.files.text_files import read_text
 
 if TYPE_CHECKING:
+    from parallelz.cache.storage import Cache
     from parallelz.client.actors.handle import Actor
     from parallelz.client.actors.stream import Stream
     from parallelz.client.cache.calls import CacheChoice, CachedCalls
     from parallelz.client.cache.lookup import Lookup
     from parallelz.client.executors.executor import ViewExecutor
     from parallelz.client.maps.imap import LazyMapIterator, MaxOutstanding
-    from parallelz.store.result_cache import Cache
 
 __tracebackhide__ = is_parallelz_error
 
@@ -258,7 +258,7 @@ class View(ABC):
 
     @cache.setter
     def cache(self, value: CacheChoice | None) -> None:
-        from parallelz.store.result_cache import cache_of
+        from parallelz.cache.storage import cache_of
 
         self._cache = cache_of(value)
 

@@ -14,7 +14,6 @@ from parallelz.client.client import Client
 from parallelz.client.wire.queries import OverviewPoller
 from parallelz.cluster.scaling.job_replacement import abandon_tasks, finished_count
 from parallelz.cluster.scaling.queue_reports import QueueReporter
-from parallelz.core.demand import Change, Demand
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets
 from parallelz.launch.launcher import EngineSet
@@ -22,6 +21,7 @@ from parallelz.launch.retry_limit import Attempts
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
 from parallelz.protocol.safe_strings import counted
+from parallelz.scheduler.demand import Change, Demand
 from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)

@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from parallelz.client.client import Client, unlist
 from parallelz.client.wire.queries import OverviewPoller
 from parallelz.cluster.scaling.queue_reports import QueueReporter
-from parallelz.core.overview import ONE_ENGINE
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets, is_special
 from parallelz.launch.launcher import EngineSet, LaunchContext
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AbandonTasks, Offer
+from parallelz.scheduler.overview import ONE_ENGINE
 from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""Asks the history about tasks that the core does not know.
+"""Asks the history about tasks that the scheduler does not know.
 
 A task that nobody knows may belong to another client whose submission is still on its way:
 users can pass an id on faster than the connection delivers the task. While that client is
@@ -15,13 +15,13 @@ import msgspec
 
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
-from parallelz.core.ended import HOW
-from parallelz.core.events import EndsFound, PastEnd
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId, TaskId, parse_task_id
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import Reply
+from parallelz.scheduler.ended import HOW
+from parallelz.scheduler.events import EndsFound, PastEnd
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.store.rows import PENDING
 
 KEYS = ["msg_id", "status", "engine_uuid"]
@@ -44,7 +44,7 @@ class LookUps:
     """Asks the history database how tasks ended that the scheduler does not remember.
 
     A new task may depend on an old one, as with ``after=``. The scheduler, also called the
-    core, must know whether that has succeeded before it runs or fails the new one.
+    scheduler, must know whether that has succeeded before it runs or fails the new one.
 
     Parameters
     ----------
@@ -55,7 +55,7 @@ class LookUps:
     recording
         Answers the questions.
     later
-        Passes an answer to the core as soon as that is possible.
+        Passes an answer to the scheduler as soon as that is possible.
     """
 
     def __init__(

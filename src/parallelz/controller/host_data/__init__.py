@@ -2,12 +2,12 @@
 
 Read `coordinator` first. These rules explain the design:
 
-* Only `core.locations` knows where a value is, who holds it, and from where each copy is
-  fetched. `core.locality` sends tasks to their data, and `core.gathering` sends scattered
-  inputs ahead. A new controller learns the locations again from depots and clients.
+* Only `scheduler.locations` knows where a value is, who holds it, and from where each copy is
+  fetched. `scheduler.locality` sends tasks to their data, and `scheduler.gathering` sends
+  scattered inputs ahead. A new controller learns the locations again from depots and clients.
 * Each item of a map is held separately. Results and waiting tasks each have a `Hold`
   (`client.wire.pending.submission`), so an item is freed when its last consumer has ended.
-  Consumers run before producers (`core.fairness`), or the values would fill the hosts.
+  Consumers run before producers (`scheduler.fairness`), or the values would fill the hosts.
 * If a host is full, its engine waits while `space` makes room. Spare copies go first, and then
   older results move to other hosts.
 * Bytes move in only one way: the reader asks for pieces, from a depot or through the controller

@@ -1,8 +1,8 @@
 """Large data on the hosts of engines: puts the controller's parts for it together.
 
-Read `core.locations` first. `transfers` moves the bytes, `staging` lets tasks wait for them,
-`inputs` and `owners` hold them for tasks and clients, `lineage` replaces lost ones, `space`
-relieves full hosts, and `hand_over` saves the values of hosts that leave.
+Read `scheduler.locations` first. `transfers` moves the bytes, `staging` lets tasks wait for
+them, `inputs` and `owners` hold them for tasks and clients, `lineage` replaces lost ones,
+`space` relieves full hosts, and `hand_over` saves the values of hosts that leave.
 """
 
 from __future__ import annotations
@@ -20,8 +20,6 @@ from parallelz.controller.host_data.transfers import TransferMessage, Transfers
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.options import ControllerLimits
 from parallelz.controller.work import Work
-from parallelz.core.events import Event, InputLost, InputsAwaited, PlaceBatch
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import TaskId, number_of, session_of
 from parallelz.protocol.answers import DataLog, HostLoad, PastTransfer
 from parallelz.protocol.held import RERUN_MARK
@@ -33,6 +31,8 @@ from parallelz.protocol.transfers import (
     KeepResults,
     RoomWanted,
 )
+from parallelz.scheduler.events import Event, InputLost, InputsAwaited, PlaceBatch
+from parallelz.scheduler.scheduler import Scheduler
 
 TIMERS_PERIOD_S = 0.2
 YIELD_S = 0.6  # after waiting this long for data, a task lets others pass that need none
@@ -50,7 +50,7 @@ class HostData:
     Parameters
     ----------
     later
-        Passes an event to the core as soon as that is possible.
+        Passes an event to the scheduler as soon as that is possible.
     submit
         Submits a rerun; see `Lineage`.
     """

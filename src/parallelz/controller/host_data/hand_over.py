@@ -11,11 +11,11 @@ import logging
 from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
-from parallelz.core.locations import Site
-from parallelz.core.roster import Roster
 from parallelz.ids import EngineId
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import Notice, StopEngine
+from parallelz.scheduler.locations import Site
+from parallelz.scheduler.roster import Roster
 
 logger = logging.getLogger(__name__)
 

@@ -15,15 +15,15 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.work import KeptResult
-from parallelz.core.board import Board
-from parallelz.core.events import AskValues, Event, ValueProvided
-from parallelz.core.gathering import Gathering
-from parallelz.core.locations import Value
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import first_marker
 from parallelz.protocol.messages import FetchValues, ProvideValue, Reply
+from parallelz.scheduler.board import Board
+from parallelz.scheduler.events import AskValues, Event, ValueProvided
+from parallelz.scheduler.gathering import Gathering
+from parallelz.scheduler.locations import Value
 from parallelz.store.restored import Ends, ended_from
 
 
@@ -35,7 +35,7 @@ class Inputs:
     Parameters
     ----------
     later
-        Passes an event to the core as soon as that is possible.
+        Passes an event to the scheduler as soon as that is possible.
 
     Attributes
     ----------

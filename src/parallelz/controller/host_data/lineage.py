@@ -1,8 +1,8 @@
 """Computes results again that were lost with their host, if their tasks have retries left.
 
 The controller remembers how such a result was made for as long as the result, or one made from
-it, is held. The core sees a rerun as a new task of a session of its own, so each task still
-ends once. Neither the client's ledger nor the history hears of it.
+it, is held. The scheduler sees a rerun as a new task of a session of its own, so each task
+still ends once. Neither the client's ledger nor the history hears of it.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from parallelz.controller.host_data.inputs import Inputs
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.work import KeptResult, Work
-from parallelz.core.events import ClientForgotten, EndBatch
-from parallelz.core.locality import Locality
-from parallelz.core.locations import FREED, Site, Value
 from parallelz.ids import SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.held import RERUN_MARK, first_marker, owner_of
 from parallelz.protocol.messages import Notice, TaskFinished
 from parallelz.protocol.transfers import ResultLost, ResultReplaced
+from parallelz.scheduler.events import ClientForgotten, EndBatch
+from parallelz.scheduler.locality import Locality
+from parallelz.scheduler.locations import FREED, Site, Value
 
 RECIPES_COUNT_MAX = 100_000
 RECIPES_BYTES_MAX = 1024**3  # of arguments; results beyond these limits are not computed again
@@ -51,7 +51,7 @@ class Lineage:
     Parameters
     ----------
     submit
-        Submits a task to the core, given its id and its work.
+        Submits a task to the scheduler, given its id and its work.
 
     Attributes
     ----------

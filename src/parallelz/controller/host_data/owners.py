@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from parallelz.controller.links.sessions import PAST_COUNT_MAX, Sessions
-from parallelz.core.locations import Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.held import owner_of, task_of
 from parallelz.protocol.transfers import CheckResults
+from parallelz.scheduler.locations import Locations, Site, Value
 from parallelz.structures.lru import LRU
 
 CHECK_PERIOD_S = 2.0

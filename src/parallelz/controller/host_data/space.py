@@ -11,8 +11,8 @@ import math
 from parallelz.controller.host_data.staging import Staging
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session
-from parallelz.core.locations import Site
 from parallelz.protocol.transfers import FetchEnded, KeepResults, RoomWanted
+from parallelz.scheduler.locations import Site
 
 PERIOD_S = 1.0
 DROP_S = 2.0  # how long a depot may take to delete copies

@@ -1,6 +1,6 @@
 """Holds back what is placed on an engine until the large values in it are on the engine's host.
 
-To the core, such a task is simply on its way to the engine. Later messages wait behind it,
+To the scheduler, such a task is simply on its way to the engine. Later messages wait behind it,
 because an engine must get its tasks in order. If the engine has no depot, or its depot has no
 room, the controller fetches the values and sends their bytes along with the task.
 """
@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterable, Sequence
 
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
-from parallelz.core.events import InputLost
-from parallelz.core.locations import Site, Value, missing_bytes, stays
 from parallelz.ids import TaskId
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import marker_in
 from parallelz.protocol.messages import DefineFunction, Message, RunTask
+from parallelz.scheduler.events import InputLost
+from parallelz.scheduler.locations import Site, Value, missing_bytes, stays
 from parallelz.structures.lru import LRU
 
 DETOURS_COUNT_MAX = 10_000
@@ -91,7 +91,7 @@ class Staging:
     Parameters
     ----------
     report
-        Called for a task whose input is lost. The core then recalls it, and all behind it.
+        Called for a task whose input is lost. The scheduler then recalls it, and all behind it.
     bytes_max
         How much the controller may hold; beyond it, it fetches for one message at a time.
 

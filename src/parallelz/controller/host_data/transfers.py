@@ -1,4 +1,4 @@
-"""Carries out what `core.locations` decides: talks to depots and clients, and relays pieces.
+"""Carries out what `scheduler.locations` decides: asks depots and clients, and relays pieces.
 
 The controller is a site itself. It has the large arguments that several engines need, and it
 fetches values for engines that have no depot, or whose depot has no room.
@@ -17,7 +17,6 @@ from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.host_data.owners import Owners
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.options import ControllerLimits
-from parallelz.core.locations import CONTROLLER, Changed, Drop, Fetch, Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer, is_gone, new_block, size_of
@@ -48,6 +47,15 @@ from parallelz.protocol.transfers import (
     ResultLost,
     RoomWanted,
     piece_bytes,
+)
+from parallelz.scheduler.locations import (
+    CONTROLLER,
+    Changed,
+    Drop,
+    Fetch,
+    Locations,
+    Site,
+    Value,
 )
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
@@ -318,7 +326,7 @@ class Transfers:
             self.bytes[piece.key] = ValueBytes([block])
             self.locations.fetch_ended(here, FetchEnded(piece.key, number))
 
-    # -- what the core decides -------------------------------------------------------------
+    # -- what the scheduler decides --------------------------------------------------------
 
     def perform(self) -> list[str]:  # noqa: C901 - one arm for each action
         """Carry out the transfers and deletions that `Locations` has planned.

@@ -17,7 +17,6 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
-from parallelz.core.locations import CONTROLLER
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.envelope import Receiver, Sender
@@ -32,6 +31,7 @@ from parallelz.protocol.messages import (
     Role,
     Supervises,
 )
+from parallelz.scheduler.locations import CONTROLLER
 from parallelz.store.record import keeps
 from parallelz.structures.lru import LRU
 from parallelz.transport.security import ClusterSecrets
@@ -124,9 +124,9 @@ class Session:
         self.control = Link(self, dirty)
         self.result_holder = self.bulk
         self.engine: EngineInfo | None = None
-        self.has_joined = False  # the core knows this engine
+        self.has_joined = False  # the scheduler knows this engine
         self.is_recorded = False  # the next controller would wait for this engine
-        self.is_expected = False  # the core waits for this engine to return
+        self.is_expected = False  # the scheduler waits for this engine to return
         self.is_returning = False
         # This engine has reported its tasks and results, or this supervisor its engines.
         self.is_introduced = False

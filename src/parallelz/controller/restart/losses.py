@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.pending_acks import PendingAck
 from parallelz.controller.links.sessions import Link, Session, Sessions
-from parallelz.core.recovery import Recovery
 from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import EngineDied
+from parallelz.scheduler.recovery import Recovery
 
 CHECK_PERIOD_S = 0.02
 

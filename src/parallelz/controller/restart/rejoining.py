@@ -26,9 +26,6 @@ from parallelz.controller.links.sessions import Definition, Link, Session, Sessi
 from parallelz.controller.membership import Membership
 from parallelz.controller.restart.losses import Losses
 from parallelz.controller.tasks import Tasks, ids_of
-from parallelz.core.events import ClientReturned, ClientReturns, EndsKnown, ResultKept
-from parallelz.core.recovery import NumberRanges
-from parallelz.core.scheduler import Scheduler
 from parallelz.ids import (
     NOWHERE,
     Digest,
@@ -53,6 +50,9 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
+from parallelz.scheduler.events import ClientReturned, ClientReturns, EndsKnown, ResultKept
+from parallelz.scheduler.recovery import NumberRanges
+from parallelz.scheduler.scheduler import Scheduler
 from parallelz.store.restored import Ends, RestoredTask, ended_from
 
 logger = logging.getLogger(__name__)

@@ -12,11 +12,11 @@ from parallelz.controller.links.sessions import Definition, Sessions
 from parallelz.controller.membership import Membership
 from parallelz.controller.restart.rejoining import Rejoining
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd
 from parallelz.ids import Digest, SessionId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import Reply
+from parallelz.scheduler.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd
 from parallelz.store.restored import Restored, RestoredTask
 
 logger = logging.getLogger(__name__)

@@ -16,7 +16,6 @@ from itertools import islice, repeat
 from typing import Any, NamedTuple
 
 from parallelz.engine.crash_log.log import CrashLog, Series, slot_of
-from parallelz.engine.isolation.seeding import borrowed, end_streams, start_stream
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.flush_interval import PERIOD_S
@@ -35,6 +34,7 @@ from parallelz.protocol.slices import (
     codes_of,
     payload_of,
 )
+from parallelz.seeds.seeding import borrowed, end_streams, start_stream
 from parallelz.serialize import writable_arrays
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments

@@ -1,10 +1,10 @@
 """Decides how long an engine collects results before it sends them.
 
 Each message wakes the controller and a client, which costs as much as hundreds of short tasks.
-So with each batch, the controller says how long the engine may collect results (`core.credit`).
-But the controller sends more tasks only when it gets results. So an engine that was idle
-reports when half of its work is done. From then on, it reports at the end of each batch,
-because the next one is already on its way.
+So with each batch, the controller says how long the engine may collect results
+(`scheduler.credit`). But the controller sends more tasks only when it gets results. So an
+engine that was idle reports when half of its work is done. From then on, it reports at the end
+of each batch, because the next one is already on its way.
 """
 
 from __future__ import annotations

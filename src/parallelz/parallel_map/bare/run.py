@@ -13,7 +13,6 @@ import time
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack
 
-from parallelz.client.maps.seeds import streams_of
 from parallelz.engine.supervisor.deadlock_watch import DeadlockWatch
 from parallelz.errors import ClusterError, ParallelzError, TaskAborted, is_parallelz_error
 from parallelz.launch.idle_nodes import mention_idle_nodes
@@ -33,6 +32,7 @@ from parallelz.parallel_map.start_notice import start_notice
 from parallelz.pitfalls.linter import check_open_files, seeded_by_program
 from parallelz.pool.inheritance import keep_connections_if_safe
 from parallelz.protocol.safe_strings import counted
+from parallelz.seeds.streams import streams_of
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.functions.cache import name_of
 from parallelz.serialize.mutable_members import by_id, of_classes

@@ -7,8 +7,7 @@ process, and `display` shows the progress. `programs`, `refills` and `streams` g
 what goes wrong because tasks share the terminal, their items and `sys.stdout`.
 `coroutines` runs an ``async def``.
 
-With ``cache=``, `cached` finds and stores the results. `caught_errors`, `failed_requests` and
-`side_effects` notice results that do not tell all that a task has done.
+With ``cache=``, `cached` finds and stores the results, with the help of `parallelz.cache`.
 
 A *row* is the tuple of one item's arguments, and its *number* is its place in the input.
 """

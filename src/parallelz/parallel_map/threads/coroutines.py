@@ -16,8 +16,8 @@ from contextvars import ContextVar
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from parallelz.errors import is_parallelz_error
-from parallelz.parallel_map.map_errors import add_note, chain_of
+from parallelz.errors import chain_of, is_parallelz_error
+from parallelz.parallel_map.map_errors import add_note
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop

@@ -10,12 +10,12 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from parallelz.client.maps.seeds import Streams
 from parallelz.client.results.failure_table import ERROR_LENGTH_MAX, item_note, note_on
-from parallelz.engine.isolation import seeding
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.parallel_map.map_errors import add_note
 from parallelz.protocol.safe_strings import arguments_text, clip, printable, text_of
+from parallelz.seeds import seeding
+from parallelz.seeds.streams import Streams
 
 Row = tuple[object, ...]
 Failure = tuple[int, Row, BaseException]  # with the number and row of its item

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
-from parallelz.engine.isolation.seeding import loaded_torch
+from parallelz.seeds.seeding import loaded_torch
 from parallelz.system.output.warn_user import warn_user
 from parallelz.system.python import internals
 from parallelz.system.python.numpy_seed import is_seeded

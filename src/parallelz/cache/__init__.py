@@ -1,0 +1,19 @@
+"""The cache: a call with ``cache=`` runs only if no valid result is stored for it.
+
+This package needs no cluster. A call takes these steps::
+
+    serialize.fingerprints   computes the key, from the code, its data and the item
+    storage                  finds the results that are stored under that key
+    entries                  checks that the files behind a result have not changed, with the
+                             help of `files`, `folders` and `questions`
+    watching/                records which files a task uses, while it runs
+    on_threads/              notices results that must not be stored
+    messages                 tells the user what was found, and why not more
+
+Read `entries` first. The cache's other parts stay outside, because imports point down:
+
+* `client.cache` takes these steps for a cluster, `parallel_map.cluster.whole_hit` before one
+  starts, and `parallel_map.threads.cached` for threads. Each needs its back end.
+* `serialize.fingerprints` has the keys. Saved maps and changes to modules need the same
+  digests, and stored results name its modules.
+"""

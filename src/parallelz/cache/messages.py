@@ -1,0 +1,139 @@
+"""What the cache tells users: how much it has found, why not more, and what it cannot do."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+
+from parallelz.cache.storage import Cache, Shelf
+from parallelz.errors import CannotCache
+from parallelz.serialize.fingerprints.calls import CallKeys
+from parallelz.serialize.fingerprints.surplus import CHANGE_TO, surplus_in
+from parallelz.system.output.safe_writes import write_news
+
+COMPARED_MAX = 50  # earlier states of a function, of which the most similar explains a miss
+NAMED_MAX = 4  # changes or files in one message
+
+EARLIER_ITEMS_TEXT = (
+    "up to 0.6.0, the keys of items such as these had the version of parallelz, so any that it"
+    " has stored run once more. Later upgrades will keep them"
+)
+
+
+class MissReasons:
+    """Tells the user why the calls of a function had to run in spite of the cache.
+
+    A reason may be a changed file, a change to the function, or new arguments. `Client.why` may
+    ask long after the call, so this object keeps only digests and texts, and none of the user's
+    data alive.
+    """
+
+    def __init__(
+        self, cache: Cache, name: str, keys: CallKeys, shelf: Shelf, *, is_known: bool
+    ) -> None:
+        self._cache, self._name, self.is_known = cache, name, is_known
+        self._digest, self._parts = keys.digest, keys.parts
+        self._versions, self._shelf = keys.versions, shelf
+        self.of_tasks: dict[int, str] = {}  # by the number of a task: a file that has changed
+
+    @functools.cached_property
+    def changes(self) -> str:
+        """A text that says how the function differs from its most similar cached version.
+
+        It is "" if the cache has results for the function as it is now, or no version to
+        compare with.
+        """
+        if self.is_known:
+            return ""
+        now = self._parts
+        earlier = self._cache.other_states(self._name, self._digest)
+        states = [*itertools.islice(earlier, COMPARED_MAX)]
+        if "<lambda>" in self._name:  # all lambdas have this name, so their code must agree
+            code = next((k for k in now if k.startswith("the code of") and "<lambda>" in k), "")
+            states = [each for each in states if each.get(code) == now.get(code)]
+        changes = [_differences(_without_surplus(each, now), now) for each in states]
+        named = min(changes, key=len, default=[])
+        more = f", and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
+        return ", ".join(named[:NAMED_MAX]) + more
+
+    def report(self, found_count: int, count: int, first_change: str) -> None:
+        """Print how many of `count` results were found; if none was, say why, if that is known.
+
+        `first_change` is what has outdated the first item that had a result, such as a file.
+        """
+        text = f"Found {found_count:,} of {count:,} results of {self._name} in the cache"
+        if found_count:
+            write_news(f"{text}\n")
+        elif count and (changes := self.changes or first_change):
+            write_news(f"{text}: {changes}\n")
+        elif count and self.is_known:
+            moved = " or at other positions" if "the seed" in self._parts else ""
+            cause = f"the function is unchanged, but all items are new{moved}"
+            if self._versions.has_met_parallelz and self._shelf.is_of_earlier_release:
+                cause = EARLIER_ITEMS_TEXT
+            write_news(f"{text}: {cause}\n")
+
+    def report_hit(self) -> None:
+        """Print that results are being found, if the number of calls is not known yet."""
+        write_news(f"Found results of {self._name} in the cache, {len(self._shelf):,} in all\n")
+
+    def reason_for(self, number: int) -> str:
+        if number in self.of_tasks:
+            return self.of_tasks[number]
+        if not self.is_known:
+            return self.changes or f"the cache had no results of {self._name}"
+        text = f"{self._name} is unchanged, but had not succeeded with these arguments"
+        return text + (" at this index" if "the seed" in self._parts else "")
+
+
+def _without_surplus(
+    before: Mapping[str, bytes], now: Mapping[str, bytes]
+) -> Mapping[str, bytes]:
+    """Return a function's stored digests without those that only release 0.6.0 included.
+
+    `before` has the stored digests by label, and `now` has the current ones. If the two would
+    then be equal, the digests of changes to modules are kept, because only they can explain the
+    cache miss.
+    """
+    gone = surplus_in(before).keys() - now.keys()
+    rest = {label: digest for label, digest in before.items() if label not in gone}
+    if rest != now:
+        return rest
+    return rest | {label: before[label] for label in gone if label.startswith(CHANGE_TO)}
+
+
+def _differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
+    return [
+        *(f"{k} has changed" for k, digest in now.items() if before.get(k, digest) != digest),
+        *(f"{k} is new" for k in now if k not in before),
+        *(f"{k} is no longer used" for k in before if k not in now),
+    ]
+
+
+@contextlib.contextmanager
+def refusal_for(name: str) -> Iterator[None]:
+    try:
+        yield
+    except CannotCache as error:
+        raise CannotCache(f"cannot cache {name}: {error}") from None
+
+
+def not_kept_text(name: str, cause: object) -> str:
+    cause = getattr(cause, "strerror", None) or cause
+    return (
+        f"Results of {name} are not being cached: {cause}. The tasks continue, but the next run"
+        " will compute these results again"
+    )
+
+
+def program_text(name: str, files: Sequence[str]) -> str:
+    """Return the warning for a hit whose task has run a program; `files` were compared."""
+    more = f" and {len(files) - NAMED_MAX} more" if len(files) > NAMED_MAX else ""
+    compared = f"only {', '.join(files[:NAMED_MAX])}{more}" if files else "no file"
+    return (
+        f"a cached result of {name} comes from an external program, and the cache cannot see"
+        f" which files that reads. For this result, it has compared {compared}. If the program"
+        " reads other files, pass their paths as arguments, too"
+    )
