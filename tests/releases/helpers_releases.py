@@ -1,4 +1,7 @@
-"""The files that releases have written; see `record_release.py`."""
+"""The files that releases have written; see `record_release.py`.
+
+Each has a folder with its version. Three releases were 0.1.0, so theirs are numbered.
+"""
 
 from __future__ import annotations
 

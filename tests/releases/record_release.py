@@ -3,8 +3,8 @@
     python tests/releases/record_release.py COMMIT
 
 Run it once for each release, from a git checkout with the extra ``dev``, pydantic and
-PostgreSQL's programs, and commit ``tests/releases/COMMIT``. The keys in those files belong to a
-cluster that existed only for this purpose.
+PostgreSQL's programs, and commit ``tests/releases/VERSION``. The keys in those files belong to
+a cluster that existed only for this purpose.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 HERE = Path(__file__).parent
@@ -184,7 +185,8 @@ def record_saved(target: Path) -> None:
 
 
 def main(commit: str) -> None:
-    target = HERE / commit
+    project = subprocess.check_output(["git", "show", f"{commit}:pyproject.toml"], cwd=HERE)
+    target = HERE / tomllib.loads(project.decode())["project"]["version"]
     WORK.mkdir(mode=0o700)
     try:
         archive = subprocess.run(
@@ -211,7 +213,8 @@ def main(commit: str) -> None:
             record_cache(target, "threads")
         if "delete_saved" in (target / "surface.txt").read_text():
             record_saved(target)
-        (target / "about.json").write_text(json.dumps({"python": sys.version_info[:2]}) + "\n")
+        about = {"commit": commit, "python": sys.version_info[:2]}
+        (target / "about.json").write_text(json.dumps(about) + "\n")
     finally:
         shutil.rmtree(WORK)
 

@@ -126,7 +126,7 @@ def commands():
 def routes():
     try:
         from parallelz.dashboard.app import make_app
-    except ModuleNotFoundError:  # f510ac2 had no dashboard
+    except ModuleNotFoundError:  # the first release had no dashboard
         return
     needed = [mock.MagicMock() for _ in inspect.signature(make_app).parameters]
     yield from (f"route {route.path or '/'}" for route in make_app(*needed).routes)

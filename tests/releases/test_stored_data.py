@@ -85,7 +85,7 @@ def test_a_history_keeps_the_size_limit_of_its_release(release: Path, tmp_path: 
     with contextlib.closing(SqliteStore(path)) as store:
         store.begin_run(Run("today", "cluster"), 0.0)
         limit = store.settle_limits(HistoryOptions()).bytes_max
-    assert limit == (None if release.name == "f510ac2" else 10**9)
+    assert limit == (None if release.name == "0.1.0-1" else 10**9)
 
 
 def test_connection_files(release: Path, tmp_path: Path) -> None:

@@ -58,7 +58,7 @@ def migrate(path):
 
 
 def as_plain_tables(db):
-    """Return a copy in which tasks and records are tables, as f510ac2 had for tasks."""
+    """Return a copy in which tasks and records are tables, as tasks were in 0.1.0-1."""
     plain = sqlite3.connect(":memory:")
     types = {name: kind for _, name, kind, *_ in db.execute("PRAGMA table_info(task_rows)")}
     types |= {"rowid": "INTEGER", "part": "INTEGER"}
@@ -127,8 +127,8 @@ def test_own_views_indexes_and_tables_survive(path):
         assert answer(db, "PRAGMA integrity_check") == [("ok",)]
 
 
-def test_views_that_b2c0e1fe_redirected_are_repaired(tmp_path):
-    (release,) = (each for each in RELEASES if each.name == "7964b45")
+def test_views_that_the_third_release_redirected_are_repaired(tmp_path):
+    (release,) = (each for each in RELEASES if each.name == "0.1.0-2")
     path = restored_profile(release, tmp_path) / "parallelz.sqlite"
     views = "SELECT name, sql FROM sqlite_schema WHERE tbl_name LIKE 'my%'"
     with connected(path) as db:

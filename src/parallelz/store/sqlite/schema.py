@@ -277,7 +277,7 @@ def prepare(db: sqlite3.Connection, path: object) -> None:
 def _repairs_of_views(db: sqlite3.Connection) -> Iterator[str]:
     """Yield statements that make the views of users read `tasks` again.
 
-    The migration of b2c0e1fe redirected them to `task_rows`, where they miss the items of maps.
+    The third release redirected them to `task_rows`, where they miss the items of maps.
     """
     for kind, name, statement in db.execute(_REDIRECTED).fetchall():
         if kind == "view":
