@@ -22,6 +22,7 @@ import helpers_selection as selection
 import psutil
 import pytest
 from helpers_postgres import PostgresServer, find_programs, running_server
+from helpers_process_fixtures import ProcessModule
 from helpers_processes import words_of
 from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
@@ -239,6 +240,15 @@ def _skip_if_for_another_system(item: pytest.Item) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     if config.option.markexpr == "quick" and selection.has_no_quick_test(collection_path):
         return True
+    return None
+
+
+def pytest_pycollect_makemodule(
+    module_path: Path, parent: pytest.Collector
+) -> pytest.Module | None:
+    """Give a real cluster to the tests below each folder that is named `process`."""
+    if "process" in module_path.relative_to(Path(__file__).parent).parts:
+        return ProcessModule.from_parent(parent, path=module_path)
     return None
 
 

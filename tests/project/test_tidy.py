@@ -74,12 +74,6 @@ def test_each_package_has_a_folder_of_tests() -> None:
     assert packages - tested == {"testing"}  # it only forwards a command to tests/simulate.py
 
 
-def test_each_folder_named_process_has_the_fixtures_of_a_real_cluster() -> None:
-    """Otherwise `rc` would be a cluster in threads below tests/client, without any error."""
-    folders = {path.parent for path in ROOT.glob("tests/**/process/test_*.py")}
-    assert [folder for folder in folders if not (folder / "conftest.py").is_file()] == []
-
-
 def test_the_lists_of_markers_name_tests_that_exist() -> None:
     """Otherwise a renamed test would silently leave plain `pytest`, or enter it."""
 

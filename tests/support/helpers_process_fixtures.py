@@ -1,4 +1,4 @@
-"""The fixtures of the folders named `process`, whose `conftest.py` imports them.
+"""The fixtures of the folders named `process`, which `conftest.py` gives to their tests.
 
 The tests of a file share one cluster. Tests that harm it start their own.
 """
@@ -80,3 +80,24 @@ def sshd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SSHD]:
 def ssh_on_path(sshd: SSHD, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `ssh` be one that knows this server."""
     monkeypatch.setenv("PATH", f"{sshd.path}:{os.environ['PATH']}")
+
+
+FIXTURES = {
+    name: globals()[name]
+    for name in (
+        *("own_registrations", "cluster_profile_dir", "cluster", "rc", "dv", "lv"),
+        *("sshd", "ssh_on_path"),
+    )
+}
+
+
+class ProcessModule(pytest.Module):
+    """A file of tests that has these fixtures, unless it defines others of the same names.
+
+    As the file's own, they also win over the cluster in threads of `tests/client/conftest.py`.
+    """
+
+    def collect(self):
+        for name, fixture in FIXTURES.items():
+            vars(self.obj).setdefault(name, fixture)
+        return super().collect()
