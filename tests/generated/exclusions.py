@@ -28,7 +28,7 @@ KEEPS_ASSIGNED = Sentence("limits.md", "keep that value until you assign another
 SENTENCES = {
     # The oracle drops these maps. Each name is a function below.
     "shares_on_threads": Sentence("threads.md", "Tasks then share your own objects"),
-    "shares_one_copy": Sentence("balanced.md", "may reach later tasks of that map"),
+    "shares_one_copy": Sentence("maps_and_calls.md", "may reach later tasks of that map"),
     "meets_earlier_write": Sentence("reference/shipping.md", "change can come back"),
     "writes_into_module": Sentence("concepts.md", "what tasks leave in a module"),
     "has_argument_in_class": Sentence("limits.md", "stored in a class variable"),

@@ -65,8 +65,8 @@ def test_each_map_has_one_signature(site: Path) -> None:
 @pytest.mark.slow
 def test_docstrings_link_to_their_guides(site: Path) -> None:
     page = (site / "api" / "map.html").read_text("utf-8")
-    assert 'href="../balanced.html#a-map-in-one-call"' in page
-    assert "docs/balanced.md" not in page
+    assert 'href="../maps_and_calls.html#a-map-in-one-call"' in page
+    assert "docs/maps_and_calls.md" not in page
 
 
 @pytest.mark.slow

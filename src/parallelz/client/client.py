@@ -332,7 +332,7 @@ class Client:
         >>> rc.direct_view().apply_sync(pow, 2, 10)
         [1024, 1024]
 
-        Guide: docs/direct.md#choosing-engines
+        Guide: docs/namespaces.md#choosing-engines
 
         Parameters
         ----------
@@ -351,7 +351,7 @@ class Client:
         >>> lv.map_sync(str.upper, ["some", "words"])
         ['SOME', 'WORDS']
 
-        Guide: docs/balanced.md#single-calls
+        Guide: docs/maps_and_calls.md#single-calls
 
         Parameters
         ----------
@@ -788,7 +788,7 @@ class Client:
         `View.map`. It returns the list of results if it blocks, and an `AsyncMapResult`
         otherwise. By default, `Client.block` decides.
 
-        Guide: docs/balanced.md#maps
+        Guide: docs/maps_and_calls.md#maps
         """
         is_blocking = self._is_blocking(block)
         return self.view(targets, balanced).map(f, *sequences, block=is_blocking, **options)
@@ -877,7 +877,7 @@ class Client:
         >>> rc.load_balanced_view().apply_sync(lambda: table[-1])
         2
 
-        Guide: docs/direct.md#setting-up-every-engine
+        Guide: docs/namespaces.md#setting-up-every-engine
 
         Raises
         ------
@@ -1456,7 +1456,7 @@ class Client:
         >>> rc.get_result(task_id).get()  # another program could do this, too
         1024
 
-        Guide: docs/store.md#getting-results
+        Guide: docs/saved_maps_and_history.md#getting-results
 
         Parameters
         ----------
@@ -1542,7 +1542,8 @@ class Client:
         >>> rc.resubmit(ar).get()
         1024
 
-        Guide: docs/store.md#getting-results and docs/store.md#completing-a-map
+        Guide: docs/saved_maps_and_history.md#getting-results and
+        docs/saved_maps_and_history.md#completing-a-map
 
         Parameters
         ----------
@@ -1592,7 +1593,7 @@ class Client:
         >>> [task["status"] for task in rc.db_query({"label": "powers"})]
         ['ok', 'ok']
 
-        Guide: docs/store.md#queries
+        Guide: docs/saved_maps_and_history.md#queries
 
         Parameters
         ----------

@@ -165,7 +165,7 @@ def imap(
     variables and items themselves, so they see later changes. As in `map`, threads can use
     `cache`, and run an ``async def`` in one event loop, `n` items at a time.
 
-    Guide: docs/balanced.md#endless-input
+    Guide: docs/maps_and_calls.md#endless-input
 
     Parameters
     ----------

@@ -225,7 +225,7 @@ def load(
     This function does not wait for unfinished items. To wait for them, connect to the cluster
     and call ``rc.get_result(name).get()``.
 
-    Guide: docs/store.md#maps-saved-by-name
+    Guide: docs/saved_maps_and_history.md#maps-saved-by-name
 
     Parameters
     ----------
@@ -309,7 +309,7 @@ def delete_saved(
 
     Unfinished tasks of the map keep running, but their results are not saved.
 
-    Guide: docs/store.md#maps-saved-by-name
+    Guide: docs/saved_maps_and_history.md#maps-saved-by-name
 
     Parameters
     ----------

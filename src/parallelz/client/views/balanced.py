@@ -91,7 +91,7 @@ class LoadBalancedView(TypedView):
     tasks. You can assign them, or pass them to `Client.load_balanced_view` or
     `View.with_flags`.
 
-    Guide: docs/balanced.md#options and docs/scheduling.md
+    Guide: docs/maps_and_calls.md#options and docs/scheduling.md
 
     Attributes
     ----------

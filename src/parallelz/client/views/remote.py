@@ -171,7 +171,7 @@ def remote(
     >>> double(21)  # on each engine
     [42, 42]
 
-    Guide: docs/balanced.md#decorators
+    Guide: docs/maps_and_calls.md#decorators
 
     Parameters
     ----------
@@ -208,7 +208,7 @@ def parallel(
     >>> doubled([1, 2, 3, 4])
     [2, 4, 6, 8]
 
-    Guide: docs/balanced.md#decorators
+    Guide: docs/maps_and_calls.md#decorators
 
     Parameters
     ----------

@@ -280,7 +280,7 @@ class View(ABC):
         If one option is invalid, none is changed. `View` and `LoadBalancedView` list the
         options.
 
-        Guide: docs/balanced.md#options
+        Guide: docs/maps_and_calls.md#options
 
         Raises
         ------
@@ -304,7 +304,7 @@ class View(ABC):
         >>> lv.retries
         0
 
-        Guide: docs/balanced.md#options
+        Guide: docs/maps_and_calls.md#options
         """
         return TemporaryFlags(self, flags)
 
@@ -320,7 +320,7 @@ class View(ABC):
         Unlike `temp_flags`, this does not affect other threads. It raises the same errors as
         `set_flags`.
 
-        Guide: docs/balanced.md#options
+        Guide: docs/maps_and_calls.md#options
         """
         return copy.copy(self).set_flags(**flags)
 
@@ -388,7 +388,7 @@ class View(ABC):
         >>> lv.apply(pow, 2, 10)
         1024
 
-        Guide: docs/balanced.md#single-calls
+        Guide: docs/maps_and_calls.md#single-calls
 
         Returns
         -------
@@ -424,7 +424,7 @@ class View(ABC):
         A `LoadBalancedView` calls the function on one free engine. A `DirectView` calls it on
         each of its engines.
 
-        Guide: docs/balanced.md#single-calls
+        Guide: docs/maps_and_calls.md#single-calls
 
         Parameters
         ----------
@@ -451,7 +451,7 @@ class View(ABC):
 
         Whatever the function prints appears here. Ctrl-C cancels the call.
 
-        Guide: docs/balanced.md#single-calls
+        Guide: docs/maps_and_calls.md#single-calls
 
         Parameters
         ----------
@@ -521,7 +521,7 @@ class View(ABC):
         >>> dv["root"]
         [4.0, 4.0]
 
-        Guide: docs/direct.md#code-and-files
+        Guide: docs/namespaces.md#code-and-files
 
         Parameters
         ----------
@@ -571,7 +571,7 @@ class View(ABC):
         The client reads the file and sends its text, so the engines need no access to it. The
         other parameters and the returned `AsyncResult` are those of `execute`.
 
-        Guide: docs/direct.md#code-and-files
+        Guide: docs/namespaces.md#code-and-files
         """
         if callable(filename):
             raise TypeError(f"run needs the path of a file, not {filename!r:.80}{_TO_CALL}")
@@ -684,7 +684,7 @@ class View(ABC):
 
         The parameters that are not listed here mean the same as for `map_sync`.
 
-        Guide: docs/balanced.md#maps
+        Guide: docs/maps_and_calls.md#maps
 
         Parameters
         ----------
@@ -856,7 +856,7 @@ class View(ABC):
         >>> rc.load_balanced_view().map(abs, [-1, -2, -3], block=True)
         [1, 2, 3]
 
-        Guide: docs/balanced.md#maps
+        Guide: docs/maps_and_calls.md#maps
 
         Parameters
         ----------
@@ -938,7 +938,7 @@ class View(ABC):
         `seed`, `cache`, `label`, `tags` or `bound` is None, the view's option of that name
         applies.
 
-        Guide: docs/balanced.md#maps
+        Guide: docs/maps_and_calls.md#maps
 
         Parameters
         ----------
@@ -1048,7 +1048,7 @@ class View(ABC):
         ...     list(itertools.islice(squares, 4))
         [0, 1, 4, 9]
 
-        Guide: docs/balanced.md#endless-input
+        Guide: docs/maps_and_calls.md#endless-input
 
         Parameters
         ----------
@@ -1162,7 +1162,7 @@ class View(ABC):
         Each engine combines a run of neighbouring items. The engines then combine these partial
         results, and your own process combines the last few.
 
-        Guide: docs/balanced.md#reducing
+        Guide: docs/maps_and_calls.md#reducing
 
         Parameters
         ----------
@@ -1214,7 +1214,7 @@ class View(ABC):
         >>> double(21)
         42
 
-        Guide: docs/balanced.md#decorators
+        Guide: docs/maps_and_calls.md#decorators
 
         Parameters
         ----------
@@ -1242,7 +1242,7 @@ class View(ABC):
 
         `parallelz.parallel` describes the parameters.
 
-        Guide: docs/balanced.md#decorators
+        Guide: docs/maps_and_calls.md#decorators
         """
         return parallel(self, dist, block, **options)
 

@@ -81,7 +81,7 @@ def using(
     You can nest blocks, and the innermost one counts. A thread that you start in a block is
     outside of it, because a block belongs to its context, as `contextvars` do.
 
-    Guide: docs/balanced.md#many-maps-on-the-same-engines
+    Guide: docs/maps_and_calls.md#many-maps-on-the-same-engines
 
     Parameters
     ----------
