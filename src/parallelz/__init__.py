@@ -22,8 +22,8 @@ from parallelz.compat import moved_modules
 from parallelz.system.imports import hook as _import_hook
 from parallelz.system.python.joblib_hook import register_with_joblib
 
-__version__ = "0.10.0"
-version_info = (0, 10, 0)
+__version__ = "0.11.0"
+version_info = (0, 11, 0)
 
 
 _HOMES = {
