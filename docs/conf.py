@@ -90,7 +90,7 @@ def keep_colons(
 
 
 class GuideRole(SphinxRole):
-    """A link such as ``results.md#cancelling``, which shows the title of that page or section."""
+    """A link such as ``results.md#cancelling``, which shows the title of its target."""
 
     def run(self) -> tuple[list[nodes.Node], list[nodes.system_message]]:
         """Return the node that MyST makes for a link in Markdown, and later resolves."""
