@@ -41,6 +41,12 @@ def on_figure_of_cell(k):
 def on_new_figure(k):
     plt.plot([0, k])
     return len(plt.gca().lines) == 1
+norm = plt.Normalize()
+def with_shared_norm(k):
+    plt.close("all")
+    norm.autoscale([0, k + 1])
+    plt.imshow([[0, k]], norm=norm)
+    return len(plt.gca().images) == 1
 """
 
 
@@ -53,6 +59,7 @@ def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
     with running_kernel(tmp_path, FRAMES) as kernel:
         shown = kernel.run(run("on_own_figure", context))
         assert (shown.text, shown.count("image/png")) == ("[True, True, True]\n", 1)
-        assert kernel.run(run("on_new_figure", context)).text == "[True, True, True]\n"
+        for function in ("on_new_figure", "with_shared_norm"):
+            assert kernel.run(run(function, context)).text == "[True, True, True]\n"
         cell = "line, = plt.plot([0, 1])\n" + run("on_figure_of_cell", context)
         assert kernel.run(cell).text == "[True, True, True]\n"

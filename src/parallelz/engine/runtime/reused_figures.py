@@ -29,7 +29,7 @@ class ReusedFigure:
     def __init__(self, at_change: Callable[[], object]) -> None:
         self._at_change = at_change
         self._figure: Any = None
-        self._is_changed = self._is_reopened = False
+        self._is_changed = self._is_reopened = self._has_closed = False
 
     @contextlib.contextmanager
     def around_closing(self) -> Iterator[None]:
@@ -42,11 +42,12 @@ class ReusedFigure:
         yield
         if current is not None and not get_numbers():
             self._watch(current, pyplot)
-        self._is_changed = self._is_reopened = False
+        self._is_changed = self._is_reopened = self._has_closed = False
 
     def _watch(self, figure: Any, pyplot: Any) -> None:  # noqa: ANN401 - of matplotlib
         if self._figure is None:
             pyplot.gcf = self._reopening(pyplot)
+            pyplot.close = self._noting(pyplot.close)
         self._figure = figure
         note = functools.partial(self._note_change, figure)
         figure.stale_callback = note
@@ -63,10 +64,20 @@ class ReusedFigure:
 
         @functools.wraps(get_current)
         def gcf() -> object:
-            # Only once in a task, which may then close the figure itself.
-            if self._is_changed and not (self._is_reopened or pyplot.get_fignums()):
+            is_done = self._is_reopened or self._has_closed
+            if self._is_changed and not (is_done or pyplot.get_fignums()):
                 self._is_reopened = True
                 pyplot.figure(self._figure)
             return get_current()
 
         return gcf
+
+    def _noting(self, close: Callable[..., object]) -> Callable[..., object]:
+        @functools.wraps(close)
+        def noting(*args: object, **options: object) -> object:
+            # This task expects a new figure, even if a shared `Normalize` changes the old one.
+            self._has_closed = True
+            self._at_change()  # which resets that after the task
+            return close(*args, **options)
+
+        return noting
