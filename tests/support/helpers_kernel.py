@@ -77,10 +77,14 @@ def running_kernel(directory: Path, first_cell: str) -> Iterator[Kernel]:
     """Start a kernel in a directory, and run a cell that must show nothing."""
     jupyter = pytest.importorskip("jupyter_client.manager")
     pytest.importorskip("ipykernel")
-    variables = {**os.environ, "IPYTHONDIR": str(directory / ".ipython")}
-    # With the first, ipykernel would not capture its descriptors, as it does for users.
-    for name in ("PYTEST_CURRENT_TEST", "MPLBACKEND"):
-        variables.pop(name, None)
+    # With pytest's variables, ipykernel would not capture its descriptors as it does for users.
+    # Their full names must not stand here, or clients would warn whenever pytest changes them.
+    variables = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("PYTEST_", "MPLBACKEND"))
+    }
+    variables["IPYTHONDIR"] = str(directory / ".ipython")
     manager, client = jupyter.start_new_kernel(
         startup_timeout=TIMEOUT_S, cwd=directory, env=variables
     )
