@@ -36,8 +36,9 @@ def on_own_figure(k):
     own_line().set_ydata([0, k])
     return is_drawn()
 def on_figure_of_cell(k):
+    plt.title(k)
     line.set_ydata([0, k])
-    return is_drawn()
+    return plt.gcf() is line.figure
 def on_new_figure(k):
     plt.plot([0, k])
     return len(plt.gca().lines) == 1

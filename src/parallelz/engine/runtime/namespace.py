@@ -130,9 +130,12 @@ class Main:
         Functions to call when a task has returned or raised, while its output is captured.
     shell
         The `EngineShell` that works here; None until `current_shell` has created it.
+    serves_one_map
+        Whether this engine is replaced after each `parallelz.map`.
     """
 
-    def __init__(self, *, keeps_streams: bool = False) -> None:
+    def __init__(self, *, keeps_streams: bool = False, serves_one_map: bool = False) -> None:
+        self.serves_one_map = serves_one_map
         program = inheriting.program
         self.module = sys.modules["__main__"] if program else types.ModuleType("__main__")
         self.names: dict[str, object] = program.names if program else self.module.__dict__
@@ -230,5 +233,5 @@ def current_shell() -> Any:  # noqa: ANN401 - an EngineShell, whose module is im
     if (main := main_module()).shell is None:
         main.shell = make_shell(main.module, main.names)
         main.before_clear.append(main.shell.forget)
-        TaskEvents(main.shell, main.after_task)
+        TaskEvents(main.shell, main.after_task, serves_one_map=main.serves_one_map)
     return main.shell

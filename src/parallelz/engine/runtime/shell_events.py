@@ -26,14 +26,20 @@ class TaskEvents:
 
     Parameters
     ----------
-    after_task
-        See `Main.after_task`.
+    after_task, serves_one_map
+        See `Main`.
     """
 
-    def __init__(self, shell: Any, after_task: list[Callable[[], object]]) -> None:  # noqa: ANN401 - an EngineShell
+    def __init__(
+        self,
+        shell: Any,  # noqa: ANN401 - an EngineShell
+        after_task: list[Callable[[], object]],
+        *,
+        serves_one_map: bool,
+    ) -> None:
         self._shell, self._after_task = shell, after_task
         self._is_due = False
-        self._reused = ReusedFigure(self._enable)
+        self._reused = ReusedFigure(self._enable, serves_one_map=serves_one_map)
         self._enable()
         self._enable_at(shell.events, "register")
         self._enable_at(shell, "showtraceback")
