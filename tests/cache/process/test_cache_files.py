@@ -259,16 +259,7 @@ def test_links_and_programs_count_with_what_they_lead_to(project, body):
         assert [project.run(f, [0]) for _ in range(2)] == [([text], 0), ([text], 1)]
 
 
-@pytest.mark.extended
-def test_netcdf_files_count_under_computed_names(project):
-    netcdf = pytest.importorskip("netCDF4")
-    f = function("import netCDF4\ndef f(n):\n with netCDF4.Dataset(f'{n}.nc') as d: return d.v")
-    for text in "12":
-        with netcdf.Dataset("0.nc", "w") as file:
-            file.v = text
-        assert [project.run(f, [0]) for _ in range(2)] == [([text], 0), ([text], 1)]
-
-
+# This comes before the test of netCDF4, whose import makes all folders count.
 BESIDE_A_LABEL = """
 import cv2
 from cv2 import imread as load
@@ -296,6 +287,16 @@ def test_an_image_beside_its_label_counts_if_opencv_reads(project, image, level,
     assert project.run(f, ["cell"]) == ([("dark", 10)], 0)
     cv2.imwrite("in/cell.png", np.full((2, 2), 200, np.uint8))
     assert project.run(f, ["cell"]) == ([("dark", level)], cached_count)
+
+
+@pytest.mark.extended
+def test_netcdf_files_count_under_computed_names(project):
+    netcdf = pytest.importorskip("netCDF4")
+    f = function("import netCDF4\ndef f(n):\n with netCDF4.Dataset(f'{n}.nc') as d: return d.v")
+    for text in "12":
+        with netcdf.Dataset("0.nc", "w") as file:
+            file.v = text
+        assert [project.run(f, [0]) for _ in range(2)] == [([text], 0), ([text], 1)]
 
 
 MEMOS = """

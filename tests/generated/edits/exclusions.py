@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from generated.edits.history import Step, is_code
 from generated.edits.projects import Project, Term
-from generated.edits.templates import ITEMS_IN_FILES, MEMOS, SPELLINGS
+from generated.edits.templates import ITEMS_IN_FILES, MEMOS
 from generated.exclusions import Sentence
 
 
@@ -66,9 +66,16 @@ def c_library_shares_folder(found: Difference) -> bool:
 
 
 def keeps_computed_file_in_dict(found: Difference) -> bool:
-    has_computed_name = found.term.is_in_files and "$k" in SPELLINGS[found.term.spelling]
+    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
     in_dict = {"None in a dict", "cached_property in a dict"}
     return has_computed_name and bool(found.term.kinds & in_dict)
+
+
+def program_has_filled_own_memo(found: Difference) -> bool:
+    """The program's test call has filled a part of a memo that is no `functools.cache`."""
+    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
+    is_tested = any(plan.is_tested for plan in found.project.maps.values())
+    return has_computed_name and is_tested and bool(found.term.kinds & {*MEMOS})
 
 
 def keeps_data_until_restart(found: Difference) -> bool:
@@ -116,6 +123,9 @@ RULES = {
         "sweeps.md",
         "A file with a computed name changes, and tasks keep its data in an entry of a global "
         "dict, or in the `cached_property` of an object in such a dict",
+    ),
+    program_has_filled_own_memo: Sentence(
+        "sweeps.md", "in a memo of your own that your program has begun to fill"
     ),
     keeps_data_until_restart: Sentence(
         "reference/cache.md", "If you keep the data in another way, restart the engines"

@@ -62,6 +62,7 @@ def follows_rate(tmp_path, monkeypatch):
         "import late_config as c\nT = {}\nT.update(a=c.RATE)\ndef solve(x): return T",
         "import late_config as c\nT = {}\nfor k in 'ab': T[k] = c.RATE\nsolve = T.get",
         "import late_config as c\nclass M:\n    r = c.RATE\ndef solve(x): return M().r",
+        "import late_config as c\ndef solve(x): ...\n@solve.register\ndef _(x): return c.RATE",
         "import late_config as c\nif __name__ != '__main__':\n    def solve(x): return c.RATE",
     ],
 )

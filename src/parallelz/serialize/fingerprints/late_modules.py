@@ -85,7 +85,10 @@ def _read(statement: ast.stmt, imported: Collection[str]) -> _Statement:
 
 def _provided_by(statement: ast.stmt, nodes: list[ast.AST], own_names: set[str]) -> set[str]:
     if isinstance(statement, _DEFINITIONS):
-        return {statement.name}
+        # ``@solve.register`` adds the definition to ``solve``.
+        parts = (node for each in statement.decorator_list for node in ast.walk(each))
+        owners = {_last_name_in(k.value) for k in parts if isinstance(k, ast.Attribute)}
+        return {statement.name, *(owners & own_names)}
     bound = _bound_by(statement)
     if bound and isinstance(statement, ast.Assign | ast.AnnAssign):
         return bound
