@@ -41,6 +41,7 @@ def on_figure_of_cell(k):
     return plt.gcf() is line.figure
 def on_new_figure(k):
     plt.plot([0, k])
+    plt.axis("off")  # so that it has no ticks yet
     return len(plt.gca().lines) == 1
 norm = plt.Normalize()
 def with_shared_norm(k):

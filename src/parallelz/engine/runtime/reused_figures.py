@@ -61,6 +61,7 @@ class ReusedFigure:
         figure.stale_callback = note
         for artist in figure.findobj():  # those of an unpickled figure report to nobody
             artist.stale_callback = artist.stale_callback or note
+        self._is_changed = False  # `findobj` may have created ticks
 
     def _note_change(self, figure: object, _artist: object, _is_stale: bool) -> None:  # noqa: FBT001
         if figure is self._figure and not self._is_changed:
@@ -92,5 +93,5 @@ class ReusedFigure:
 
 
 def _is_unpickled(figure: Any) -> bool:  # noqa: ANN401 - of matplotlib
-    """Return whether a figure has axes from a pickle, which leaves out their callbacks."""
-    return any(each.stale_callback is None for each in figure.axes)
+    """Return whether a figure comes from a pickle, which leaves out the callbacks of artists."""
+    return figure.patch.stale_callback is None
