@@ -93,5 +93,5 @@ class ReusedFigure:
 
 
 def _is_unpickled(figure: Any) -> bool:  # noqa: ANN401 - of matplotlib
-    """Return whether a figure comes from a pickle, which leaves out the callbacks of artists."""
+    """Return whether a figure comes from a pickle, which lacks the callbacks of artists."""
     return figure.patch.stale_callback is None
