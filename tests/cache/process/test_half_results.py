@@ -38,6 +38,15 @@ PROGRAMS = """
 import os, signal, subprocess, sys, time
 import parallelz
 
+PROGRAM = r'''
+import os, sys, time
+print("head", flush=True)
+os.write(2, b"started\\n")
+for _ in range(10 * int(sys.argv[1])):
+    time.sleep(0.1)
+print("tail")
+'''
+
 def convert(name):
     pause = "0" if "quick".upper() in os.environ else "100"
     if name == "request":
@@ -45,8 +54,8 @@ def convert(name):
         while pause != "0" and "interrupted".upper() not in os.environ:
             time.sleep(0.01)
         return pause
-    line = f"echo head; echo started >&2; sleep {pause} > /dev/null; echo tail"
-    return subprocess.run(["sh", "-c", line], stdout=subprocess.PIPE, cwd="work").stdout.split()
+    command = [sys.executable, "-c", PROGRAM, pause]
+    return subprocess.run(command, stdout=subprocess.PIPE, cwd="work").stdout.split()
 
 def end(number, _):
     os.environ["INTERRUPTED"] = "1"
