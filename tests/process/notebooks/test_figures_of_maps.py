@@ -39,6 +39,8 @@ def on_figure_of_cell(k):
     plt.title(k)
     line.set_ydata([0, k])
     return plt.gcf() is line.figure
+def on_two_figures(k):
+    return {plt.figure(1), plt.figure(2)} == {line.figure, other}
 def on_new_figure(k):
     plt.plot([0, k])
     plt.axis("off")  # so that it has no ticks yet
@@ -65,3 +67,5 @@ def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
             assert kernel.run(run(function, context)).text == "[True, True, True]\n"
         cell = "line, = plt.plot([0, 1])\n" + run("on_figure_of_cell", context)
         assert kernel.run(cell).text == "[True, True, True]\n"
+        cell = "line, = plt.plot([0, 1]); other = plt.subplots()[0]\n"
+        assert kernel.run(cell + run("on_two_figures", context)).text == "[True, True, True]\n"

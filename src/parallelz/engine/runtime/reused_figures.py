@@ -1,17 +1,13 @@
 """Lets tasks go on drawing on a figure that the engine has closed after an earlier task.
 
-    fig, ax = plt.subplots()
-
     def frame(k):
+        ax = axes_of_this_worker()
         ax.clear()
         ax.plot(data[k])
         plt.savefig(f"{k}.png")
 
 With no figure open, ``plt.savefig`` would create one, and silently save a blank image. So if a
 task has changed the closed figure, and pyplot then needs a current one, it gets that one back.
-
-A task may also call ``plt.title`` before it changes anything. So an engine that serves only one
-map keeps a figure open that it has received from the program, as the plain loop would.
 """
 
 from __future__ import annotations
@@ -29,8 +25,8 @@ class ReusedFigure:
     `at_change` is called when a task changes it, and must arrange for `around_closing`.
     """
 
-    def __init__(self, at_change: Callable[[], object], *, serves_one_map: bool) -> None:
-        self._at_change, self._serves_one_map = at_change, serves_one_map
+    def __init__(self, at_change: Callable[[], object]) -> None:
+        self._at_change = at_change
         self._figure: Any = None
         self._is_changed = self._is_reopened = self._has_closed = False
 
@@ -43,25 +39,19 @@ class ReusedFigure:
         if self._is_reopened:
             pyplot.close(self._figure)  # it has been shown, and a movie has many frames
         yield
+        if current is not None and not get_numbers():
+            self._watch(current, pyplot)
         self._is_changed = self._is_reopened = self._has_closed = False
-        if current is None or get_numbers():
-            return
+
+    def _watch(self, figure: Any, pyplot: Any) -> None:  # noqa: ANN401 - of matplotlib
         if self._figure is None:
             pyplot.gcf = self._reopening(pyplot)
             pyplot.close = self._noting(pyplot.close)
-        self._figure = current
-        if self._serves_one_map and _is_unpickled(current):
-            self._is_reopened = True
-            pyplot.figure(current)
-        else:
-            self._watch(current)
-
-    def _watch(self, figure: Any) -> None:  # noqa: ANN401 - of matplotlib
+        self._figure = figure
         note = functools.partial(self._note_change, figure)
         figure.stale_callback = note
         for artist in figure.findobj():  # those of an unpickled figure report to nobody
             artist.stale_callback = artist.stale_callback or note
-        self._is_changed = False  # `findobj` may have created ticks
 
     def _note_change(self, figure: object, _artist: object, _is_stale: bool) -> None:  # noqa: FBT001
         if figure is self._figure and not self._is_changed:
@@ -90,8 +80,3 @@ class ReusedFigure:
             return close(*args, **options)
 
         return noting
-
-
-def _is_unpickled(figure: Any) -> bool:  # noqa: ANN401 - of matplotlib
-    """Return whether a figure comes from a pickle, which lacks the callbacks of artists."""
-    return figure.patch.stale_callback is None

@@ -8,8 +8,10 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
+from parallelz.engine.runtime.received_figures import ReceivedFigures
 from parallelz.engine.runtime.reused_figures import ReusedFigure
 from parallelz.system.python.after_import import call_after_import
 
@@ -39,7 +41,8 @@ class TaskEvents:
     ) -> None:
         self._shell, self._after_task = shell, after_task
         self._is_due = False
-        self._reused = ReusedFigure(self._enable, serves_one_map=serves_one_map)
+        self._reused = ReusedFigure(self._enable)
+        self._keeping = ReceivedFigures().around_closing if serves_one_map else nullcontext
         self._enable()
         self._enable_at(shell.events, "register")
         self._enable_at(shell, "showtraceback")
@@ -69,7 +72,7 @@ class TaskEvents:
 
     def _end_task(self) -> None:
         if self._is_due:
-            with self._reused.around_closing():
+            with self._reused.around_closing(), self._keeping():
                 self._shell.end_task()
             self._is_due = self._has_effect()
         # Only the last call can be removed, because the caller is iterating over the list.
