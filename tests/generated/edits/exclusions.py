@@ -65,6 +65,32 @@ def c_library_shares_folder(found: Difference) -> bool:
     return reads_there or plan.items in ITEMS_IN_FILES or plan.output == "data"
 
 
+def c_library_reads_file_with_old_time(found: Difference) -> bool:
+    has_old_time = any(
+        step.edit.kind == "value, with the old time" and found.term_name in step.edit.terms
+        for step in found.steps
+    )
+    return found.term.source == "C library" and found.term.spelling != "whole" and has_old_time
+
+
+def late_method_keeps_computed_file(found: Difference) -> bool:
+    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
+    return has_computed_name and any(
+        link.kind == "cached method"
+        and link.home != "script"
+        and _is_imported_late(link.home, found.steps[-1])
+        for link in found.term.links
+    )
+
+
+def enum_has_old_variable(found: Difference) -> bool:
+    """Only a notebook's engines outlast a change of the environment."""
+    is_in_enum = any(k.kind == "enum" and k.home != "script" for k in found.term.links)
+    return (
+        found.project.is_notebook and found.term.source in ("environ", "getenv") and is_in_enum
+    )
+
+
 def keeps_computed_file_in_dict(found: Difference) -> bool:
     has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
     in_dict = {"None in a dict", "cached_property in a dict"}
@@ -118,6 +144,17 @@ RULES = {
         "sweeps.md",
         "A C library reads a changed file in a folder that you name, and the task also writes "
         "into that folder, or reads there with Python",
+    ),
+    c_library_reads_file_with_old_time: Sentence(
+        "sweeps.md", "the file changes but keeps its size and modification time"
+    ),
+    late_method_keeps_computed_file: Sentence(
+        "sweeps.md",
+        "a method with `functools.cache` keeps its data, in a module that only the task",
+    ),
+    enum_has_old_variable: Sentence(
+        "sweeps.md",
+        "while engines run, and one of your modules has put its value into an `Enum`",
     ),
     keeps_computed_file_in_dict: Sentence(
         "sweeps.md",
