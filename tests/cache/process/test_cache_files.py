@@ -319,25 +319,6 @@ def test_a_memo_gets_the_files_of_the_memos_that_it_calls_and_no_others(project)
         assert project.run(f, range(16)) == ([low, high] * 4 + [1] * 8, cached_count)
 
 
-LATE_STORE = """
-import functools
-class Store:
-    @functools.cache
-    def get(self, k): return int(open(f"level{k}.txt").read())
-store = Store()
-"""
-
-
-@only_shared
-def test_a_memoized_method_of_a_late_module_passes_on_its_file(project, monkeypatch):
-    write("late_store.py", LATE_STORE)
-    monkeypatch.syspath_prepend(os.getcwd())
-    f = function("def f(n):\n import late_store\n return late_store.store.get(1) + n")
-    for level, cached_count in [(1, 0), (1, 8), (5, 0)]:
-        write("level1.txt", level)
-        assert project.run(f, range(8)) == ([level + n for n in range(8)], cached_count)
-
-
 def test_outputs_that_the_function_names_do_not_outdate_each_other(project):
     f = function("NAMES = ['a', 'b']\ndef f(n): Path(NAMES[n]).write_text(f'{n}')")
     assert [project.run(f, [0, 1])[1] for _ in range(2)] == [0, 2]

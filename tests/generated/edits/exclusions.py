@@ -73,6 +73,16 @@ def c_library_reads_file_with_old_time(found: Difference) -> bool:
     return found.term.source == "C library" and found.term.spelling != "whole" and has_old_time
 
 
+def late_method_keeps_computed_file(found: Difference) -> bool:
+    has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
+    return has_computed_name and any(
+        link.kind == "cached method"
+        and link.home != "script"
+        and _is_imported_late(link.home, found.steps[-1])
+        for link in found.term.links
+    )
+
+
 def enum_has_old_variable(found: Difference) -> bool:
     """Only a notebook's engines outlast a change of the environment."""
     is_in_enum = any(k.kind == "enum" and k.home != "script" for k in found.term.links)
@@ -137,6 +147,10 @@ RULES = {
     ),
     c_library_reads_file_with_old_time: Sentence(
         "sweeps.md", "the file changes but keeps its size and modification time"
+    ),
+    late_method_keeps_computed_file: Sentence(
+        "sweeps.md",
+        "a method with `functools.cache` keeps its data, in a module that only the task",
     ),
     enum_has_old_variable: Sentence(
         "sweeps.md",

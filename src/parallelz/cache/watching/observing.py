@@ -196,14 +196,12 @@ class Observer:
                 _memories[label].mark = _mark_of(value)
 
     def _parts(self) -> Iterator[tuple[str, str, Any]]:
-        expected, late = self._expected, {*self._expected.late_modules}
-        # The roots lack the classes of late modules, because the client has never seen them.
+        expected = self._expected
         memos = [
             (name, key)
             for name in expected.modules
             for key, value in [*getattr(sys.modules.get(name), "__dict__", {}).items()]
-            if type(value) is CACHED or (name in late and _has_memo(value))
-            if value.__module__ == name
+            if type(value) is CACHED and value.__module__ == name
         ]
         return parts_behind(dict.fromkeys([*expected.roots, *memos]), self._main)
 
@@ -483,13 +481,6 @@ def _members_of(seen_counts: Counter[type], data: Any) -> list[object]:  # noqa:
         if seen_counts[kind] <= ENTRIES_MAX:  # a fork would copy all nodes of a large tree
             return [kind, *itertools.islice(vars(data).values(), ENTRIES_MAX)]
     return []
-
-
-def _has_memo(value: object) -> bool:
-    """Return whether this is a class that defines a method with `functools.cache`."""
-    members = [*vars(value).values()] if issubclass(type(value), type) else []
-    unwrapped = (k.__func__ if type(k) in (staticmethod, classmethod) else k for k in members)
-    return CACHED in map(type, unwrapped)
 
 
 def _is_closure(code: object) -> bool:

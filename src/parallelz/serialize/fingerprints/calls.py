@@ -12,7 +12,6 @@ import io
 import itertools
 import os
 import pickle
-import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -250,14 +249,13 @@ class CallKeys:
                 k: digest for k, _, v in parts if (digest := digest_of_part(k, v)) is not None
             }
         texts = itertools.chain(self.context.paths, sorted(found.texts), found.hasher.texts)
-        modules = sorted(filter(is_own, found.modules))
         return Expected(
             name,
             self.digest,
             "" if _READ_DIRECTORY.isdisjoint(found.words) else cwd,
             roots,
             values,
-            modules,
+            sorted(filter(is_own, found.modules)),
             [*itertools.islice((each for each in texts if len(each) < TEXTS_MAX), TEXTS_MAX)],
             inodes,
             self.reads_environment,
@@ -267,7 +265,6 @@ class CallKeys:
             unseen_readers=unseen_readers(
                 found.words | found.hasher.builtin_names, found.modules
             ),
-            late_modules=tuple(each for each in modules if each not in sys.modules),
         )
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:
