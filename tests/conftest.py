@@ -95,6 +95,15 @@ def usual_open_files() -> Iterator[None]:
     _limit_open_files()
 
 
+@pytest.fixture(autouse=True)
+def own_joblib_backends() -> Iterator[None]:
+    """Keep a view that a test registers with joblib from later tests, which find it closed."""
+    with pytest.MonkeyPatch.context() as patch:
+        if parallel := sys.modules.get("joblib.parallel"):
+            patch.setattr(parallel, "BACKENDS", dict(parallel.BACKENDS))
+        yield
+
+
 @pytest.fixture(scope="session", autouse=True)
 def no_libraries_of_other_tests() -> Iterator[None]:
     """Keep the libraries that earlier tests have imported from changing how a map runs.

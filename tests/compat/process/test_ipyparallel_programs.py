@@ -115,8 +115,7 @@ def test_import_paths_work_on_engines_and_here(rc):
     assert ipp.util.interactive is ipp.interactive
 
 
-def test_joblib_knows_the_name_and_the_backend(rc, monkeypatch):
-    monkeypatch.setattr(joblib.parallel, "BACKENDS", dict(joblib.parallel.BACKENDS))
+def test_joblib_knows_the_name_and_the_backend(rc):
     view = rc.load_balanced_view()
     view.register_joblib_backend()
     for backend in ("ipyparallel", ipp.joblib.IPythonParallelBackend(view)):
