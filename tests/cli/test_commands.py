@@ -7,6 +7,8 @@ import json
 import os
 import signal
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -466,3 +468,23 @@ def test_the_startup_of_engines_can_be_given_to_commands(shell: Shell, tmp_path:
         assert rc[0]["a"] == 1
         assert rc[1]["b"] == 2
         engines.terminate()
+
+
+SAYS_IMPORTS = """
+import signal, sys
+from parallelz.cli import ipcontrollerz
+def say(event, details):
+    if event == "import" and signal.getsignal(signal.SIGTERM) is signal.default_int_handler:
+        print("imports", details[0], flush=True)
+sys.addaudithook(say)
+ipcontrollerz.main(["--store=none", "--profile-dir", sys.argv[1]])
+"""
+
+
+@pytest.mark.posix(reason="it reads the log in the controller's output")
+def test_no_import_can_swallow_the_sigterm_of_a_starting_controller(shell: Shell) -> None:
+    command = [sys.executable, "-c", SAYS_IMPORTS, str(shell.profile_dir)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        said = read_until(process, "listens on")
+        process.terminate()
+    assert "imports " not in said.split("Engines join with")[1]
