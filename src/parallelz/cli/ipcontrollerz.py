@@ -78,7 +78,7 @@ def _run_alone(args: argparse.Namespace, profile_dir: Path) -> int:
     remove them at the end. Return the exit status, which is 10 if a cluster with this id is
     already running.
     """
-    # Import it before `end_on_signals`: an import's cleanup can swallow a KeyboardInterrupt.
+    # Import these before `end_on_signals`: an import's cleanup can swallow a KeyboardInterrupt.
     from parallelz.controller import process, serving  # noqa: F401
     from parallelz.launch import cluster_file
     from parallelz.launch.cluster_file import LaunchedFacts

@@ -25,7 +25,9 @@ from typing import NamedTuple
 from generated.edits.history import Step, is_code
 from generated.processes import SCRIPT, Workshop, new_main, temporary_root
 
-PACKAGES = "client controller core engine launch parallel_map pitfalls pool serialize store"
+PACKAGES = (
+    "client controller engine launch parallel_map pitfalls pool scheduler serialize store"
+)
 MODULES = [
     "concurrent.futures.thread",
     "IPython.core.interactiveshell",
