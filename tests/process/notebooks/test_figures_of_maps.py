@@ -69,3 +69,42 @@ def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
         assert kernel.run(cell).text == "[True, True, True]\n"
         cell = "line, = plt.plot([0, 1]); other = plt.subplots()[0]\n"
         assert kernel.run(cell + run("on_two_figures", context)).text == "[True, True, True]\n"
+
+
+OF_THE_CELL = """
+import parallelz, matplotlib.pyplot as plt
+def open_count(_):
+    return len(plt.get_fignums())
+def is_current(_):
+    return plt.gcf() is figures[0]
+def keep_figures_open(k):
+    if k == 0 and figures:
+        get_ipython().run_line_magic("config", "InlineBackend.close_figures = False")
+        plt.figure(7)
+    return plt.gcf().number
+def run(f, items):
+    print(parallelz.map(f, items, n=1, progress=False))
+    plt.close("all")
+def new_figures(count):
+    return [plt.subplots(figsize=(1, 1))[0] for _ in range(count)]
+"""
+
+
+def test_which_figures_of_the_cell_stay_open(tmp_path):
+    pytest.importorskip("matplotlib")
+    with running_kernel(tmp_path, OF_THE_CELL) as kernel:
+        # Figures that are items must not pile up.
+        assert kernel.run("run(open_count, new_figures(4))").text == "[1, 2, 2, 2]\n"
+
+        shown = kernel.run(
+            "figures = new_figures(2)\n"
+            "run(lambda k: (k or plt.figure(figures[0])) and is_current(k), range(3))"
+        )
+        assert (shown.text, shown.count("image/png")) == ("[True, True, True]\n", 2)
+
+        cell = "figures = new_figures(1); run(keep_figures_open, range(2))"
+        assert kernel.run(cell).text.endswith("[7, 7]\n")
+
+        # These engines serve later calls, too.
+        cell = "with parallelz.using(n=1): print(parallelz.map(open_count, new_figures(2)))"
+        assert "[1, 1]\n" in kernel.run(cell + "; plt.close('all')").text
