@@ -567,6 +567,7 @@ def test_a_job_asks_for_gpus_unless_a_directive_does(
     ("reason", "is_stuck"),
     [
         ("PartitionConfig", True),
+        ("PartitionTimeLimit", True),
         ("QOSMaxWallDurationPerJobLimit", True),
         ("AssocMaxMemPerNode", True),
         ("QOSMaxCpuPerUserLimit", False),

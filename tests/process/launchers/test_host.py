@@ -461,7 +461,9 @@ def test_a_job_that_can_never_start_is_not_awaited(
 ) -> None:
     centre.configure(SHORT_DEFAULTS)
     cluster = cluster_there(engines="slurm", launcher_options={"walltime": "8:00:00"})
-    with pytest.raises(TimeoutError, match=r"PartitionTimeLimit\. Shorten walltime"):
+    # Slurm gives the first reason until its scheduler has seen the job, and then the second.
+    advice = r"PartitionConfig\. .* ask for less time|PartitionTimeLimit\. Shorten walltime"
+    with pytest.raises(TimeoutError, match=advice):
         cluster.start_and_connect_sync()
     assert "cannot start within the site's limits" in caplog.text
 
