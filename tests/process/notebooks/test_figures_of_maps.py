@@ -108,3 +108,26 @@ def test_which_figures_of_the_cell_stay_open(tmp_path):
         # These engines serve later calls, too.
         cell = "with parallelz.using(n=1): print(parallelz.map(open_count, new_figures(2)))"
         assert "[1, 1]\n" in kernel.run(cell + "; plt.close('all')").text
+
+
+REDRAWN = """
+import parallelz, matplotlib.pyplot as plt
+def redraw(k, displays):
+    fig.clear()
+    fig.suptitle(f"step {k}")
+    fig.add_subplot()
+    if displays:
+        display(fig)
+"""
+
+
+def test_a_figure_of_the_cell_is_shown_once_unless_tasks_display_it(tmp_path):
+    pytest.importorskip("matplotlib")
+    with running_kernel(tmp_path, REDRAWN) as kernel:
+        for displays, count in (False, 1), (True, 4):
+            shown = kernel.run(
+                "fig = plt.figure(figsize=(1, 1))\n"
+                f"parallelz.map(redraw, range(3), [{displays}] * 3, n=1, progress=False)\n"
+                "plt.close(fig)"
+            )
+            assert (shown.text, shown.count("image/png")) == ("", count)
