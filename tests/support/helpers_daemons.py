@@ -14,9 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from parallelz.launch.kubernetes.controller import PORTS as POD_PORTS
+
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 WAIT_S = 60
-UNASSIGNED_PORTS = range(10_000, 30_000)  # below the ephemeral ports of Linux and macOS
+# Below the ephemeral ports of Linux and macOS, and below those from which a controller in a pod
+# chooses blindly. The pods of the fake kubelet share this host's network with the daemons.
+UNASSIGNED_PORTS = range(10_000, POD_PORTS.start)
 
 
 def find(program: str) -> str | None:
