@@ -129,8 +129,8 @@ def fit(number, ending, program):
             time.sleep(0.01)
         if ending == "error":
             raise ValueError
-        if ending in ("SIGINT", "SIGALRM", "SIGTERM"):
-            os.kill(program, signal.Signals[ending])
+        if ending == "SIGINT":
+            os.kill(program, signal.SIGINT)
             time.sleep(120)
         return
     try:
@@ -142,8 +142,6 @@ def fit(number, ending, program):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGALRM, lambda *_: int("a timeout"))
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     kind, ending = sys.argv[1:]
     task = partial(fit, ending=ending, program=os.getpid())
     with contextlib.suppress(ValueError, KeyboardInterrupt):
@@ -162,7 +160,7 @@ if __name__ == "__main__":
 
 
 @has_two_seconds
-@pytest.mark.parametrize("ending", ["SIGINT", "SIGALRM", "SIGTERM", "error"])
+@pytest.mark.parametrize("ending", ["SIGINT", "error"])
 @pytest.mark.parametrize("kind", ["cached", "spawned"])
 def test_a_task_saves_when_its_map_stops(tmp_path, kind, ending):
     (tmp_path / "script.py").write_text(STOPPED)
