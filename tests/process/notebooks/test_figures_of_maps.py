@@ -35,6 +35,10 @@ def own_line():
 def on_own_figure(k):
     own_line().set_ydata([0, k])
     return is_drawn()
+def reads_pixels(k):
+    own_line().set_ydata([0, k])
+    own_line().figure.canvas.draw()
+    return min(bytes(own_line().figure.canvas.buffer_rgba())) < 255
 def on_figure_of_cell(k):
     plt.title(k)
     line.set_ydata([0, k])
@@ -63,7 +67,7 @@ def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
     with running_kernel(tmp_path, FRAMES) as kernel:
         shown = kernel.run(run("on_own_figure", context))
         assert (shown.text, shown.count("image/png")) == ("[True, True, True]\n", 1)
-        for function in ("on_new_figure", "with_shared_norm"):
+        for function in ("reads_pixels", "on_new_figure", "with_shared_norm"):
             assert kernel.run(run(function, context)).text == "[True, True, True]\n"
         cell = "line, = plt.plot([0, 1])\n" + run("on_figure_of_cell", context)
         assert kernel.run(cell).text == "[True, True, True]\n"

@@ -36,10 +36,14 @@ class ReusedFigure:
         pyplot: Any = sys.modules.get("matplotlib.pyplot")
         get_numbers = getattr(pyplot, "get_fignums", list)
         current = pyplot.gcf() if get_numbers() else None
+        canvas_class: Any = type(getattr(current, "canvas", None))
         if self._is_reopened:
             pyplot.close(self._figure)  # it has been shown, and a movie has many frames
         yield
         if current is not None and not get_numbers():
+            # matplotlib 3.11 leaves a closed figure a canvas without `buffer_rgba`.
+            if type(current.canvas) is not canvas_class:
+                canvas_class(current)
             self._watch(current, pyplot)
         self._is_changed = self._is_reopened = self._has_closed = False
 
