@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from generated.edits.history import Step, is_code
 from generated.edits.projects import Project, Term
-from generated.edits.templates import ITEMS_IN_FILES, MEMOS
+from generated.edits.templates import FUNCTOOLS, ITEMS_IN_FILES, MEMOS
 from generated.exclusions import Sentence
 
 
@@ -76,11 +76,18 @@ def c_library_reads_file_with_old_time(found: Difference) -> bool:
 def late_method_keeps_computed_file(found: Difference) -> bool:
     has_computed_name = found.term.is_in_files and found.term.spelling != "whole"
     return has_computed_name and any(
-        link.kind == "cached method"
+        link.kind in ("cached method", "cached_property")
         and link.home != "script"
         and _is_imported_late(link.home, found.steps[-1])
         for link in found.term.links
     )
+
+
+def memo_has_read_in_thread(found: Difference) -> bool:
+    kinds = [link.kind for link in found.term.links]
+    around_thread = kinds[kinds.index("thread") :] if "thread" in kinds else []
+    is_kept = not FUNCTOOLS.keys().isdisjoint(around_thread)
+    return is_kept and found.term.is_in_files and found.has_changed_since(found.first_step)
 
 
 def enum_has_old_variable(found: Difference) -> bool:
@@ -150,7 +157,10 @@ RULES = {
     ),
     late_method_keeps_computed_file: Sentence(
         "sweeps.md",
-        "a method with `functools.cache` keeps its data, in a module that only the task",
+        "a `cached_property` or a method with `functools.cache` keeps its data, in a module",
+    ),
+    memo_has_read_in_thread: Sentence(
+        "sweeps.md", "a memoized function has read it in a thread that it starts"
     ),
     enum_has_old_variable: Sentence(
         "sweeps.md",
