@@ -35,10 +35,13 @@ def own_line():
 def on_own_figure(k):
     own_line().set_ydata([0, k])
     return is_drawn()
+@functools.cache
+def own_figures():
+    return [plt.subplots(figsize=(1, 1))[0] for _ in range(2)]
 def reads_pixels(k):
-    own_line().set_ydata([0, k])
-    own_line().figure.canvas.draw()
-    return min(bytes(own_line().figure.canvas.buffer_rgba())) < 255
+    for figure in own_figures():
+        figure.canvas.draw()
+    return all(min(bytes(each.canvas.buffer_rgba())) < 255 for each in own_figures())
 def on_figure_of_cell(k):
     plt.title(k)
     line.set_ydata([0, k])

@@ -18,6 +18,8 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from parallelz.system.python.internals import figure_managers
+
 
 class ReusedFigure:
     """The figure that was current when the engine last closed one.
@@ -36,14 +38,16 @@ class ReusedFigure:
         pyplot: Any = sys.modules.get("matplotlib.pyplot")
         get_numbers = getattr(pyplot, "get_fignums", list)
         current = pyplot.gcf() if get_numbers() else None
-        canvas_class: Any = type(getattr(current, "canvas", None))
+        managers: list[Any] = [*figure_managers().values()]
+        canvases = {each.canvas.figure: type(each.canvas) for each in managers}
         if self._is_reopened:
             pyplot.close(self._figure)  # it has been shown, and a movie has many frames
         yield
-        if current is not None and not get_numbers():
+        for figure, canvas_class in canvases.items():
             # matplotlib 3.11 leaves a closed figure a canvas without `buffer_rgba`.
-            if type(current.canvas) is not canvas_class:
-                canvas_class(current)
+            if type(figure.canvas) is not canvas_class:
+                canvas_class(figure)  # attaches itself
+        if current is not None and not get_numbers():
             self._watch(current, pyplot)
         self._is_changed = self._is_reopened = self._has_closed = False
 
