@@ -1,4 +1,4 @@
-"""A cached map keeps the state in a memo that only a module of the tasks reads."""
+"""A cached map keeps the values of memoized methods that only a module of the tasks calls."""
 
 import subprocess
 import sys

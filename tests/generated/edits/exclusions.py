@@ -160,7 +160,7 @@ RULES = {
         "a `cached_property` or a method with `functools.cache` keeps its data, in a module",
     ),
     memo_has_read_in_thread: Sentence(
-        "sweeps.md", "a memoized function has read it in a thread that it starts"
+        "sweeps.md", "A memoized function reads a file in a thread of its own"
     ),
     enum_has_old_variable: Sentence(
         "sweeps.md",

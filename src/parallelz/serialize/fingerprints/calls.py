@@ -238,8 +238,8 @@ class CallKeys:
                 main |= {
                     k: code.__globals__[k] for k in sorted(names & code.__globals__.keys())
                 }
-        # The filled memos behind roots get cleared. That would reset a singleton which only a
-        # late module reads, after ``config.Settings.get().rate = 5`` in the script.
+        # A cached map clears the memos behind its roots. Leave out a filled one that only a
+        # late module reaches: the script may have set ``config.Settings.get().rate = 5``.
         early = {*_roots_of(found.early_variables, found.early_code)}
         roots = _roots_of(found.module_variables, found.code)
         roots = [each for each in roots if each in early or not has_filled_memo(each)]
