@@ -11,7 +11,9 @@ from parallelz.serialize.fingerprints.calls import CallKeys
 from parallelz.serialize.fingerprints.live import LiveObjects
 
 CONFIG = """
+import weakref
 RATE = 1
+UNITS = weakref.WeakValueDictionary()  # as in a registry of pint
 LINES = (line for line in "ab")
 def rate(): return RATE
 def line(): return next(LINES)
@@ -90,3 +92,7 @@ def test_other_variables_do_not_count_because_they_may_be_time_stamps(follows_ra
 def test_threads_leave_out_only_a_variable_that_they_would_refuse(follows_rate, refused):
     model = f"import late_config as c\ndef solve(x): return c.RATE, {refused}"
     assert follows_rate(model, live=LiveObjects())
+
+
+def test_processes_leave_out_only_a_variable_that_they_would_refuse(follows_rate):
+    assert follows_rate("import late_config as c\ndef solve(x): return c.RATE, c.UNITS")

@@ -29,7 +29,6 @@ from parallelz.serialize.fingerprints.agreement import (
     MAIN,
     Expected,
     digest_of_part,
-    has_filled_memo,
     is_empty,
     parts_behind,
 )
@@ -229,7 +228,9 @@ class CallKeys:
         `inodes` identify the files and folders that the function's strings name on the client.
         """
         found, main = self._function, dict[str, object]()
-        for code in found.code:
+        roots = [(module.__name__, each) for module, each in found.early_variables]
+        for code in found.early_code:
+            roots.append((str(code.__module__), code.__qualname__.partition(".")[0]))
             if (
                 isinstance(code, FunctionType)
                 and code.__globals__.get("__name__") in MAIN_HOMES
@@ -238,11 +239,7 @@ class CallKeys:
                 main |= {
                     k: code.__globals__[k] for k in sorted(names & code.__globals__.keys())
                 }
-        # A cached map clears the memos behind its roots. Leave out a filled one that only a
-        # late module reaches: the script may have set ``config.Settings.get().rate = 5``.
-        early = {*_roots_of(found.early_variables, found.early_code)}
-        roots = _roots_of(found.module_variables, found.code)
-        roots = [each for each in roots if each in early or not has_filled_memo(each)]
+        roots = [each for each in roots if is_own(each[0]) and not goes_by_value(each[0])]
         roots = [*dict.fromkeys([*roots, *((MAIN, each) for each in main)])]
         parts = parts_behind(roots, main)
         if self._live:  # tasks see these very values, so there is nothing to compare
@@ -258,7 +255,7 @@ class CallKeys:
             "" if _READ_DIRECTORY.isdisjoint(found.words) else cwd,
             roots,
             values,
-            sorted(filter(is_own, found.modules)),
+            sorted(filter(is_own, found.early_modules)),
             [*itertools.islice((each for each in texts if len(each) < TEXTS_MAX), TEXTS_MAX)],
             inodes,
             self.reads_environment,
@@ -422,15 +419,6 @@ def add_digests(digests: dict[str, bytes], more: Mapping[str, bytes]) -> None:
 def _may_unpickle(found: Fingerprint) -> bool:
     loads = found.words & {"load", "loads"} and found.modules & _UNPICKLING
     return bool(loads) or "read_pickle" in found.words
-
-
-def _roots_of(
-    variables: Iterable[tuple[ModuleType, str]], code: Iterable[FunctionType | type]
-) -> list[tuple[str, str]]:
-    """Return the modules and names of these, if engines import them from the user's files."""
-    roots = [(module.__name__, name) for module, name in variables]
-    roots += ((str(each.__module__), each.__qualname__.partition(".")[0]) for each in code)
-    return [each for each in roots if is_own(each[0]) and not goes_by_value(each[0])]
 
 
 def _context_of(found: Fingerprint, digest: bytes) -> Context:
