@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import subprocess
 import sys
 from pathlib import Path
 
@@ -56,3 +57,21 @@ def test_a_module_that_many_files_may_import_is_searched_once(monkeypatch):
     source = Source("step.py", b"", "def f():\n    import optional_solver", is_package=False)
     files.add_late({f"step_{number}": source for number in range(100)}, [], {})
     assert searched == ["optional_solver"]
+
+
+DESCENDING = """
+import contextlib
+from parallelz.serialize.modules.user_modules import is_own
+
+def descend():
+    is_own("lab")
+    descend()
+
+with contextlib.suppress(RecursionError):
+    descend()
+"""
+
+
+def test_a_question_at_the_limit_of_recursion_does_not_hang() -> None:
+    """Keys of the cache ask it at each level of a deeply nested object."""
+    subprocess.run([sys.executable, "-c", DESCENDING], check=True, timeout=60)
