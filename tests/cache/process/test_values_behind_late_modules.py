@@ -38,6 +38,21 @@ def options():
 
 config.rate = lambda: options()["rate"]
 """
+PLUGINS = """
+import sqlite3, weakref
+
+UNITS = weakref.WeakValueDictionary()  # as in a registry of pint
+LOG = sqlite3.connect(":memory:")
+
+class Solver: ...
+
+class Euler(Solver):
+    def report(self):
+        return UNITS, LOG
+
+def rate():
+    return 5 * len(Solver.__subclasses__())
+"""
 GRID = """
 import functools
 
@@ -80,3 +95,18 @@ def test_a_configured_singleton_keeps_its_settings(tmp_path, context, set_up):
 def test_an_object_that_changes_by_its_use_keeps_the_hits(tmp_path):
     for message in ("", "Found 3 of 3 results of task in the cache\n"):
         assert run(tmp_path, "spawn", config=GRID, rate="config.GRID.step") == message
+
+
+@pytest.mark.parametrize("context", ["threads", "spawn"])
+@pytest.mark.parametrize(
+    ("config", "set_up"),
+    [
+        ("", "def rate(): return 5 if sys.argv else wandb.rate\nconfig.rate = rate"),
+        (PLUGINS, ""),
+    ],
+    ids=["an undefined name", "a refused value in a subclass"],
+)
+def test_a_refusal_does_not_stop_the_map(tmp_path, context, config, set_up):
+    for is_hit in (False, True):
+        said = run(tmp_path, context, config=config, rate="config.rate()", set_up=set_up)
+        assert ("Found 3 of 3" in said) == is_hit

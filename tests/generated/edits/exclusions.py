@@ -157,7 +157,7 @@ RULES = {
     ),
     late_method_keeps_computed_file: Sentence(
         "sweeps.md",
-        "a `cached_property` or a method with `functools.cache` keeps its data, in a module",
+        "a `cached_property` or a method with `functools.cache` keeps its data. Only a module",
     ),
     memo_has_read_in_thread: Sentence(
         "sweeps.md", "A memoized function reads a file in a thread of its own"

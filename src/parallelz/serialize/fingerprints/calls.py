@@ -138,8 +138,7 @@ class CallKeys:
         self._fingerprint = partial(
             Fingerprint, is_former=is_former, at_module=at_module, live=live
         )
-        self._function = found = self._fingerprint(function)
-        check(found)
+        self._function = found = self._checked_fingerprint(function)
         self.versions = versions or EngineVersions({})
         self.parts = {**self.versions.parts_of(found), **more_parts, **parts_for(found)}
         if not is_former and not found.words.isdisjoint(["getcwd", "cwd"]):
@@ -169,6 +168,18 @@ class CallKeys:
         self._note_script(found, self.digest)
         if _may_unpickle(found):
             self._note_classes()
+
+    def _checked_fingerprint(self, code: object, words: Collection[str] = ()) -> Fingerprint:
+        """Return a fingerprint with the values behind late modules, unless they are refused.
+
+        The source of a late module only suggests that tasks use them, so the map must not fail.
+        An example is a function in ``config.hook`` that names a package it never imports.
+        """
+        with contextlib.suppress(CannotCache):
+            self._check(found := self._fingerprint(code, words, with_late=True))
+            return found
+        self._check(found := self._fingerprint(code, words))
+        return found
 
     def shipped(self, function: Any) -> Any:  # noqa: ANN401 - any callable
         """Return the function, wrapped to bring the script's objects that it finds by name.
@@ -321,8 +332,7 @@ class CallKeys:
         which must enter that call's cache key. `words` are further names of attributes that may
         be read from its modules.
         """
-        found = self._fingerprint(code, self._function.words.union(words))
-        self._check(found)
+        found = self._checked_fingerprint(code, self._function.words.union(words))
         digest = digest_of_parts(self.versions.parts_of(found))
         self._note_script(found, digest)
         return found, digest
