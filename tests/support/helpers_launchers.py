@@ -24,6 +24,7 @@ N = 2
 
 
 def wait_until(rc: Client, is_so: Callable[[], bool]) -> None:
+    """Wait for a condition. It runs between messages, so it must not ask the controller."""
     give_up_s = time.monotonic() + TIMEOUT_S
     while not is_so():
         assert time.monotonic() < give_up_s
@@ -32,15 +33,15 @@ def wait_until(rc: Client, is_so: Callable[[], bool]) -> None:
 
 def wait_for_supervisor(rc: Client, engine_id: int) -> None:
     """Wait until the controller knows an engine's supervisor, which may join after it."""
-
-    def answers() -> bool:
+    give_up_s = time.monotonic() + TIMEOUT_S
+    while True:
         try:
             rc.connection.answer_to(lambda k: AskStacks(k, engine_id, from_outside=True))
         except EngineError:
-            return False
-        return True
-
-    wait_until(rc, answers)
+            assert time.monotonic() < give_up_s
+            time.sleep(0.02)
+        else:
+            return
 
 
 def wait_until_timeouts_say(cluster: Cluster, why: str) -> None:
