@@ -104,6 +104,18 @@ def own_joblib_backends() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True)
+def no_gc_callback_of_hypothesis() -> None:
+    """Remove the callback with which Hypothesis times the garbage collector, for its deadlines.
+
+    It stays after the first property, and runs at any moment. So it would swallow what a test's
+    signal handler raises, and tests that count calls or lines would count it, too.
+    """
+    for callback in [*gc.callbacks]:
+        if (getattr(callback, "__module__", None) or "").startswith("hypothesis."):
+            gc.callbacks.remove(callback)
+
+
 @pytest.fixture(scope="session", autouse=True)
 def no_libraries_of_other_tests() -> Iterator[None]:
     """Keep the libraries that earlier tests have imported from changing how a map runs.

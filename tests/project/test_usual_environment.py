@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 
 def test_a_program_has_buffered_output_and_no_limit_of_threads() -> None:
@@ -26,3 +29,14 @@ def test_that_holds_if_pytest_was_started_otherwise(request: pytest.FixtureReque
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture(scope="module")
+def earlier_property() -> None:
+    """Run a property before the fixtures of a test, as an earlier test does."""
+    given(st.none())(lambda _: None)()
+
+
+@pytest.mark.usefixtures("earlier_property")
+def test_a_property_leaves_no_callback_that_swallows_the_errors_of_signal_handlers() -> None:
+    assert [each for each in gc.callbacks if "gc_cumulative_time" in repr(each)] == []
