@@ -1,1 +1,0 @@
-"""Keeps the first release's command for the simulation, which is in ``tests/simulation``."""
