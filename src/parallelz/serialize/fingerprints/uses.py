@@ -57,11 +57,12 @@ _STAMP = struct.Struct("<QQqq")
 _OF_PACKAGE = re.compile(r"/\.(?:cache|config)/([^/]*)")
 _WILDCARD = re.compile(r"[*?\[]")
 _PATTERN = re.compile(r"[*?].*\.\w|\.\w*[*?]|\w.*/.*[*?]")
+_NO_PLAIN_NAME = re.compile(r"[/\\*?]|^~|^.:")
 # Closing a file releases the locks that this process has on it, which SQLite relies on.
 _DATABASES = (".db", ".sqlite", ".sqlite3", "-wal")
 
 # Engines replace these functions while they observe a task.
-_stat, _readlink, _expanduser = os.stat, os.readlink, os.path.expanduser
+_stat, _access, _readlink, _expanduser = os.stat, os.access, os.readlink, os.path.expanduser
 _digests: dict[bytes, bytes] = {}  # by stamp
 
 
@@ -128,6 +129,18 @@ class Surroundings:
                     yield TREE, name
             elif is_pattern and not _is_root(root_of(name)) and any(self._matches(name)):
                 yield TREE, name
+
+    def may_name_files(self, texts: list[str]) -> bool:
+        """Return False only if `named_by` would yield nothing. This is much quicker."""
+        if len(texts) > _GUESSES_MAX:
+            return True
+        try:
+            for text in texts:
+                if text and (_NO_PLAIN_NAME.search(text) or _access(self._prefix + text, 0)):
+                    return True
+        except ValueError:  # a null byte
+            return True
+        return False
 
     def _may_exist(self, name: str) -> bool:
         if os.sep in name or next(self._guesses) < _GUESSES_MAX or self._names_here is None:

@@ -12,7 +12,7 @@ import pytest
 from helpers_web_service import defined
 
 from parallelz import CorrectnessWarning, ParallelzWarning, PerformanceWarning
-from parallelz.cache.on_threads import failed_requests
+from parallelz.cache.watching import failed_requests
 from parallelz.system.python import internals
 
 pytestmark = pytest.mark.slow

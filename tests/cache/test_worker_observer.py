@@ -1,0 +1,163 @@
+"""Tasks that follow quiet ones share a blank record, and must still report what they use."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import os
+import pickle
+import posixpath
+import sqlite3
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from parallelz.cache.watching.observing import STOPPED_TEXT
+from parallelz.cache.watching.worker_observer import DRAWN_TEXT, WorkerObserver
+from parallelz.serialize.fingerprints.agreement import MAIN, Expected, Report, report_in
+from parallelz.serialize.fingerprints.uses import CONTENT, SIZE
+
+Observe = Callable[..., WorkerObserver]
+_digests = (b"%d" % number for number in itertools.count())
+
+
+@pytest.fixture
+def observer_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Observe]:
+    """Make observers for a script with the given variables, in a folder that has a.txt."""
+    monkeypatch.chdir(tmp_path)
+    Path("a.txt").write_text("1")
+    made = []
+
+    def make(cwd: str = "", **main: object) -> WorkerObserver:
+        roots = [(MAIN, name) for name in main]
+        expected = Expected("f", next(_digests), cwd, roots, {}, [], [], {}, False)
+        made.append(WorkerObserver(expected, main))
+        return made[-1]
+
+    yield make
+    for each in made:
+        each.leave()
+
+
+def report_of(result: object) -> Report:
+    report = report_in(pickle.dumps(result, 5), ())
+    assert report is not None
+    return report
+
+
+def after_quiet_tasks(
+    observer: WorkerObserver, task: Callable[..., object], **counters: Callable[[], int]
+) -> Callable[..., Any]:
+    counters = {"count_stops": lambda: 0, **counters}
+    assert [*map(observer.wrap(abs, **counters), [-1, -2, -3])] == [1, 2, 3]
+    return observer.wrap(task, **counters)
+
+
+def test_quiet_tasks_share_a_record(
+    observer_of: Observe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    observer = observer_of()
+    length = after_quiet_tasks(observer, len)
+    monkeypatch.setattr(observer, "begin", lambda _: pytest.fail("it has made a record"))
+    assert [*map(length, ["word", "", {"name": "x", "n": 1}, ("a", 2.0), [["b"]]])] == [
+        4,
+        0,
+        2,
+        2,
+        1,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("task", "use"),
+    [
+        (lambda: Path("a.txt").read_text(), (CONTENT, "a.txt")),
+        (lambda: os.path.exists("b.txt"), (SIZE, "b.txt")),
+        (lambda: Path("b.txt").write_text(""), (CONTENT, "b.txt")),
+    ],
+)
+def test_a_file_counts_only_for_the_task_that_uses_it(
+    observer_of: Observe, task: Callable[[], object], use: tuple[int, str]
+) -> None:
+    observer = observer_of()
+    assert [*report_of(after_quiet_tasks(observer, task)()).uses] == [use]
+    after_quiet_tasks(observer, task)
+
+
+@pytest.mark.parametrize(
+    "item", ["a.txt", "./a.txt", Path("a.txt"), {"k": "a.txt"}, [["a.txt"]]]
+)
+def test_a_file_that_an_item_names_counts(observer_of: Observe, item: object) -> None:
+    observer = observer_of()
+    assert (CONTENT, "a.txt") in report_of(after_quiet_tasks(observer, bool)(item)).uses
+    by_keyword = after_quiet_tasks(observer, lambda name: 0)
+    assert (CONTENT, "a.txt") in report_of(by_keyword(name=item)).uses
+
+
+def test_a_file_that_compiled_code_creates_is_an_output(observer_of: Observe) -> None:
+    connection = sqlite3.connect(":memory:")
+    save = after_quiet_tasks(
+        observer_of(), lambda k: bool(connection.execute("vacuum into ?", [k]))
+    )
+    assert report_of(save("copy")).written == ["copy"]
+    connection.close()
+
+
+@pytest.mark.parametrize("item", [1, "4 km/h"])
+def test_a_table_that_a_failed_task_has_loaded_counts(
+    observer_of: Observe, item: object
+) -> None:
+    @functools.cache
+    def table() -> str:
+        return Path("a.txt").read_text()
+
+    def convert(value: object) -> str:
+        text = table()
+        if value == item:
+            raise ValueError(value)
+        return text
+
+    observed = after_quiet_tasks(observer_of(table=table), convert)
+    with pytest.raises(ValueError, match=str(item)):
+        observed(item)
+    assert (CONTENT, "a.txt") in report_of(observed(2)).uses
+
+
+def test_a_task_without_the_table_does_not_hide_it(observer_of: Observe) -> None:
+    table = functools.cache(lambda: Path("a.txt").read_text())
+    observed = after_quiet_tasks(observer_of(table=table), lambda k: k and table())
+    results = [observed(k) for k in (1, 0, 0, 1)]
+    assert results[1:3] == [0, 0]
+    assert (CONTENT, "a.txt") in report_of(results[3]).uses
+
+
+@pytest.mark.parametrize(
+    ("name", "text"), [("count_stops", STOPPED_TEXT), ("count_draws", DRAWN_TEXT)]
+)
+def test_a_stop_or_a_draw_keeps_that_result_out(
+    observer_of: Observe, name: str, text: str
+) -> None:
+    events: list[int] = []
+    observed = after_quiet_tasks(observer_of(), events.extend, **{name: events.__len__})
+    assert report_of(observed([1])).objection == text
+    assert observed([]) is None
+
+
+def test_another_working_directory_is_noticed(observer_of: Observe) -> None:
+    os.mkdir("inner")
+    observed = after_quiet_tasks(observer_of(os.getcwd()), lambda k: k and os.chdir("inner"))
+    observed(1)
+    assert "inner, and your program in" in report_of(observed(0)).objection
+
+
+def test_hooks_stay_until_the_last_task_has_ended(observer_of: Observe) -> None:
+    original, observer = os.stat, observer_of()
+
+    def task() -> bool:
+        observer.leave()  # as if the engine ran another function while this one waits
+        return posixpath.exists("b.txt")
+
+    assert (SIZE, "b.txt") in report_of(after_quiet_tasks(observer, task)()).uses
+    assert os.stat is original
