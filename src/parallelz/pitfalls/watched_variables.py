@@ -83,7 +83,7 @@ class WatchedVariables:
 
     def _watch(self, name: str, read: Callable[[], object]) -> None:
         words = frozenset(self._words)
-        self._watched.append((name, read, words, _contents(read(), words)))
+        self._watched.append((name, read, words, fingerprint_of(read(), words)))
 
     def check_first(self, item: object) -> Iterator[str]:
         """Yield a warning if reading a map's first `item` changed a variable that tasks read.
@@ -99,7 +99,7 @@ class WatchedVariables:
         A map gets at most one such warning.
         """
         for name, read, words, before in () if self._has_warned else self._watched:
-            if _contents(read(), words) != before:
+            if fingerprint_of(read(), words) != before:
                 self._has_warned = True
                 yield (
                     f"{name} has changed while this map read its generator, and tasks do not"
@@ -120,7 +120,7 @@ def _strings_in(code: CodeType) -> Iterator[str]:
             yield from _strings_in(constant)
 
 
-def _contents(value: object, words: frozenset[str]) -> list[object]:
+def fingerprint_of(value: object, words: frozenset[str]) -> list[object]:
     """Return a fingerprint of a variable's value, to notice later whether it has changed.
 
     It covers the parts that a map's function may read. `words` are the names and strings in

@@ -158,9 +158,8 @@ class CallDisplay:
         Whether to show a progress bar.
     label
         Of that bar. "": the names of the functions.
-    at_failure
-        Called with the number of the first task that fails while others are unfinished.
-        None: say so in a line.
+    at_update
+        Called periodically during a wait, after `news` has been read.
     at_large_result
         Called during a wait with each new number in `News.large`.
     """
@@ -173,12 +172,12 @@ class CallDisplay:
         has_bar: bool = False,
         label: str = "",
         period_s: float = PERIOD_S,
-        at_failure: Callable[[int], object] | None = None,
+        at_update: Callable[[], object] = lambda: None,
         at_large_result: Callable[[int], object] | None = None,
     ) -> None:
         self._tasks, self._news, self._period_s = tasks, news, period_s
         self._connection = tasks._connection
-        self._at_failure, self._at_large_result = at_failure, at_large_result
+        self._at_update, self._at_large_result = at_update, at_large_result
         self._lines = live_lines()
         self._began_s = time.monotonic()
         self._due_s = self._began_s + period_s
@@ -238,14 +237,13 @@ class CallDisplay:
             self._progress.update(news.states)
         if news.first_failure is not None and not news.is_failure_shown:
             self._take_failure(*news.first_failure)
+        self._at_update()
         self._due_s = time.monotonic() + self._period_s
         while self._at_large_result is not None and news.large:
             self._at_large_result(news.large.pop())
 
     def _take_failure(self, number: int, answer: Answer) -> None:
-        if self._at_failure is not None:
-            self._at_failure(number)
-        elif time.monotonic() - self._began_s >= PATIENCE_S and not self._tasks._is_done():
+        if time.monotonic() - self._began_s >= PATIENCE_S and not self._tasks._is_done():
             self._news.is_failure_shown = True
             items = self._tasks._failed_items(number)
             write_safely("stderr", f"{failure_line(self._tasks._names(), items, answer)}\n")
