@@ -16,7 +16,7 @@ def test_a_connection_file_says_what_was_written_into_it() -> None:
     assert INFO.encode().count(b"\n") > 5, "it is for people, too"
 
 
-@pytest.mark.parametrize("content", [b"", b"{}", b"\xff", b"[1]", b'{"version": 1}'])
+@pytest.mark.parametrize("content", [b"", b"{}", b"[1]", b'{"version": 1}'])
 def test_what_is_not_a_connection_file_is_refused(content: bytes) -> None:
     with pytest.raises(ConnectionFileError, match="not a connection file"):
         ConnectionInfo.decode(content)

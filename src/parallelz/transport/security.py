@@ -9,6 +9,7 @@ file of its role.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import secrets
 import shutil
@@ -25,6 +26,7 @@ from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.system import files
 from parallelz.system.files import open_fd, privacy
+from parallelz.system.files.text_files import NOT_UTF8
 from parallelz.system.memory.mappings import MAPS_FILES
 from parallelz.system.sockets import HAS_UNIX_SOCKETS
 from parallelz.transport.addresses import (
@@ -264,8 +266,10 @@ def read_secrets_file(path: Path) -> ClusterSecrets:
     It raises the same errors as `read_secrets`.
     """
     try:
-        return msgspec.json.decode(read_private(path), type=ClusterSecrets)
-    except DECODE_ERRORS as error:
+        return msgspec.convert(json.loads(read_private(path)), ClusterSecrets)
+    except UnicodeDecodeError:
+        raise ConnectionFileError(f"{path}: {NOT_UTF8}") from None
+    except (json.JSONDecodeError, *DECODE_ERRORS) as error:
         raise ConnectionFileError(
             f"{path} was changed: {error}; start without --reuse"
         ) from error

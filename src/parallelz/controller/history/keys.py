@@ -14,6 +14,7 @@ from parallelz import settings
 from parallelz.errors import ConnectionFileError
 from parallelz.store.interface import StoreError
 from parallelz.system.files.privacy import make_private_dir
+from parallelz.system.files.text_files import NOT_UTF8
 from parallelz.transport.security import read_private, write_private
 
 logger = logging.getLogger(__name__)
@@ -80,7 +81,10 @@ def _create(path: Path) -> None:
 
 
 def _key_in(path: Path) -> bytes:
-    text = read_private(path).decode("utf-8-sig", "replace")
+    try:
+        text = read_private(path).decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise ConnectionFileError(f"{path}: {NOT_UTF8}") from None
     header = re.match(r"\s*version (\d{1,9})\s", text)
     if header and int(header[1]) > VERSION:
         raise ConnectionFileError(

@@ -16,7 +16,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.named_imports import import_named
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.user_frames import users_part
-from parallelz.system.files.text_files import read_text
+from parallelz.system.files.text_files import read_python
 
 logger = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ def run_startup(main: Main, options: EngineOptions) -> None:
     try:
         if options.startup_file:
             path = Path(options.startup_file).expanduser()
-            main.run(read_text(path), str(path))
+            main.run(read_python(path), str(path))
         if options.startup_code:
             main.run(options.startup_code, CODE_NAME)
         for name in options.named_modules:

@@ -31,7 +31,7 @@ from parallelz.launch.config.sections import (
 from parallelz.launch.launcher import launcher_sections, to_options
 from parallelz.options.option import options_of
 from parallelz.options.values import nearest
-from parallelz.system.files.text_files import read_text
+from parallelz.system.files.text_files import read_json, read_python, read_text
 
 logger = logging.getLogger(__name__)
 
@@ -228,7 +228,7 @@ def _run(code: str, file: Path) -> Config:
 
     def load_subconfig(fname: str, path: str | None = None) -> None:
         included = Path(path or file.parent, fname)
-        config.merge(_run(read_text(included), included))
+        config.merge(_run(read_python(included), included))
 
     names = {"c": config, "get_config": lambda: config, "load_subconfig": load_subconfig}
     exec(compile(code, file, "exec", dont_inherit=True), {**names, "__file__": str(file)})
@@ -239,8 +239,7 @@ def _is_json(path: Path) -> bool:
     return path.suffix.lower() == ".json"
 
 
-def _parse_json(text: str) -> Config:
-    sections = json.loads(text)
+def _from_json(sections: object) -> Config:
     if not isinstance(sections, dict) or sections.pop("version", 1) != 1:
         raise ValueError('expected sections of version 1, such as {"Cluster": {"n": 4}}')
     return Config(sections)
@@ -249,14 +248,12 @@ def _parse_json(text: str) -> Config:
 def _load(path: Path) -> Config:
     path = path.absolute()
     try:
-        text = read_text(path)
-    except OSError as error:
-        raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
-    try:
-        return _parse_json(text) if _is_json(path) else _run(text, path)
+        return _from_json(read_json(path)) if _is_json(path) else _run(read_python(path), path)
     except json.JSONDecodeError as error:
         raise ConfigurationError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
     except (Exception, SystemExit) as error:  # the user's code may raise anything
+        if isinstance(error, OSError) and error.filename == str(path):
+            raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
         raise ConfigurationError(
             f"{path}{_line_of(error, path)}: {_one_line(error)}"
         ) from error
@@ -287,7 +284,10 @@ def _place(path: Path, section: str, option: str) -> str:
         searched = re.compile(f'"{re.escape(option or section)}"')
     else:
         searched = re.compile(rf"\b{re.escape(section)}\b.*\b{re.escape(option)}\b")
-    lines = read_text(path).split("\n")
+    try:
+        lines = (read_text if _is_json(path) else read_python)(path).split("\n")
+    except OSError:  # such as JSON in UTF-16
+        return str(path)
     numbers = [
         number
         for number, line in enumerate(lines, 1)
