@@ -261,16 +261,16 @@ def test_who_may_not_make_tables_may_use_those_there_are(
     url: str, postgres_server: PostgresServer
 ) -> None:
     name = url.partition("@/")[2].partition("?")[0]
-    theirs = postgres_server.url(name, user="sidecar")
-    administer(url, "CREATE ROLE sidecar LOGIN")
+    theirs = postgres_server.url(name, user="guest")
+    administer(url, "CREATE ROLE guest LOGIN")
     try:
         with pytest.raises(StoreError, match="permission denied"):
             PostgresStore(theirs, SIGNER)
         PostgresStore(url, SIGNER).close()
         administer(
             url,
-            "GRANT USAGE ON SCHEMA parallelz TO sidecar;"
-            "GRANT ALL ON ALL TABLES IN SCHEMA parallelz TO sidecar",
+            "GRANT USAGE ON SCHEMA parallelz TO guest;"
+            "GRANT ALL ON ALL TABLES IN SCHEMA parallelz TO guest",
         )
         with closing(opened_by(theirs)) as opened:
             opened.apply([submission(1), map_submission(2, ITEMS)])
@@ -282,7 +282,7 @@ def test_who_may_not_make_tables_may_use_those_there_are(
         assert answer(theirs, "SELECT count(*) FROM parallelz.tasks") == 16
         assert answer(theirs, "SELECT count(count) FROM parallelz.task_rows") == 2
     finally:
-        administer(url, "DROP OWNED BY sidecar; DROP ROLE sidecar")
+        administer(url, "DROP OWNED BY guest; DROP ROLE guest")
 
 
 # -- slices --------------------------------------------------------------------------------

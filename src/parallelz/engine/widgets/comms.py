@@ -99,11 +99,11 @@ class EngineComm(BaseComm):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - as in the base class
         task_id = output.task_id
-        self.session_id = session_of(task_id) if task_id else relay.sidecar_id
+        self.session_id = session_of(task_id) if task_id else relay.acting_session_id
         self.kernel = self
         self._captured = CapturedOutput(partial(relay.ask_later, self._add_captured))
         self._block = ExitStack()  # of an `Output` widget
-        self._sidecar_before = SessionId("")
+        self._session_id_before = SessionId("")
         super().__init__(*args, **kwargs)
 
     def get_parent(self) -> dict[str, object]:
@@ -140,14 +140,14 @@ class EngineComm(BaseComm):
     def _capture(self, *, is_on: bool) -> None:
         """Start or stop sending output to an `Output` widget, as its ``with`` block does."""
         if is_on:
-            self._sidecar_before = relay.sidecar_id
-            relay.sidecar_id = self.session_id
+            self._session_id_before = relay.acting_session_id
+            relay.acting_session_id = self.session_id
             self._block.enter_context(output.suspended())
             self._block.enter_context(output.diverted(self._captured.shown))
         else:
             current_shell().print_errors(None)  # those that the block has raised
             self._block.close()
-            relay.sidecar_id = self._sidecar_before
+            relay.acting_session_id = self._session_id_before
 
     def _add_captured(self) -> None:
         """Send what an `Output` widget has captured so far to its view in the notebook."""
@@ -187,7 +187,7 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
     content = msgspec.msgpack.decode(message.content)
     request = {"content": {**content, "comm_id": target.comm_id}, "buffers": message.buffers}
     shown = CellOutput()
-    relay.sidecar_id = target.session_id
+    relay.acting_session_id = target.session_id
     try:
         with output.diverted(shown):
             try:
@@ -196,5 +196,5 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
             except BaseException:  # noqa: BLE001 - the user's handler may raise SystemExit
                 traceback.print_exc()
     finally:
-        relay.sidecar_id = SessionId("")
+        relay.acting_session_id = SessionId("")
         relay.show(target.session_id, shown.take())
