@@ -13,6 +13,7 @@ from typing import NamedTuple
 from generated.vocabulary import home_of, is_map
 
 REPORT_PREFIX = "SEEN "
+OUTCOME, REFUSED = "outcome", "refused"  # see `attempt` in the prelude
 WARNING = re.compile("(?:Correctness|DataLoss|Parallelz)Warning: .*")
 
 
@@ -46,7 +47,7 @@ def differences(expected: list, actual: list) -> Iterator[tuple[str, str]]:
                 homes = "/".join(sorted(map(home_of, pair)))
                 yield f"{how} {homes}", f"{pair[0]} and {pair[1]} are {how}"
         for label, value in loop_values.items():
-            if values.get(label) != value:
+            if values.get(label) not in (value, REFUSED):
                 yield f"value {home_of(label)}", f"{label} is {values.get(label)}, not {value}"
 
 
@@ -66,7 +67,7 @@ def verdict_of(program: list[str], reports: list[list], outcomes: Iterable[tuple
                 end, expected = pending.pop(0)
                 if found := list(differences(expected, actual)):
                     detail = "; ".join(description for _, description in found[:3])
-                    if warning:
+                    if warning and OUTCOME not in expected[0][0]:
                         return Verdict("warned", in_general(warning[0]), detail, end)
                     route = program[end - 1].rpartition("# ")[2]
                     return Verdict("silent", f"{found[0][0]}, {route}", detail, end)

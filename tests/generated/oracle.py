@@ -58,7 +58,11 @@ class Loop:
                 part.flags.writeable = False
         return results
 
-    def map(self, function: Callable, xs: list, items: Iterable, **options) -> list:
+    def map(
+        self, function: Callable, xs: list, items: Iterable | None = None, **options
+    ) -> list:
+        if items is None:  # the map of `finale`, whose tasks share the program's objects
+            return [function(x) for x in xs]
         items = list(items)
         reaches = [self._reach_of(function, item) for item in items]
         is_copied = options.get("context") != "threads"

@@ -6,6 +6,8 @@ import functools
 import importlib
 import itertools
 import pathlib
+import random
+import time
 
 import numpy as np
 import pandas as pd
@@ -112,6 +114,19 @@ def show(results, **places):
     returned = {f"result{index}": value for index, (_, value) in enumerate(results)}
     print("SEEN", [seen for seen, _ in results] + [look(**returned, **places)], flush=True)
     return [value for _, value in results]
+
+
+def attempt(run, may_be_refused):
+    """Return what `run` returns or raises, in the form of a map's results, for `show`."""
+    try:
+        outcome = repr(run())
+    except LookupError as error:
+        outcome = f"LookupError{error.args}"
+    except Exception as error:
+        if not (may_be_refused and type(error).__name__ in ("UnsafeMap", "CannotCache")):
+            raise
+        outcome = "refused"
+    return [(({"outcome": outcome}, [], []), None)]
 
 
 def poke(value, x, adds):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from generated.comparing import Verdict, reports_in, verdict_of
+from generated.finale import finale
 from generated.oracle import run_as_loop
 from generated.processes import SCRIPT, Workshop, new_main
 from generated.steps import StepWriter, second_run
@@ -29,7 +30,7 @@ class Runner:
         theme = Theme(seed)
         case = self._ask_oracle([functools.partial(StepWriter, theme)], theme.has_cells)
         repetition = second_run(theme, case.program)
-        return self.case_of(case.program + repetition) if repetition else case
+        return self.case_of(case.program + repetition + finale(seed, theme.routes))
 
     def case_of(self, program: list[str]) -> Case:
         sources = [lambda *_, steps=steps: steps for steps in steps_by_process(program)]

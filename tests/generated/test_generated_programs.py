@@ -95,6 +95,19 @@ def test_a_difference_after_a_warning_is_not_silent() -> None:
 
 
 @pytest.mark.parametrize(
+    ("fault", "word"),
+    [
+        ("last = lambda k: 0", "silent"),
+        ("last = lambda k: exec('class UnsafeMap(Exception): pass\\nraise UnsafeMap')", "same"),
+    ],
+)
+def test_the_last_map_may_be_refused_but_a_warning_is_no_excuse(fault: str, word: str) -> None:
+    last_map = "out = show(attempt(lambda: parallelz.map(last, [1, 2]), True))  # forks"
+    case = case_of(["last = abs", last_map])
+    assert judge_with_fault(case, fault, "CorrectnessWarning: beware").word == word
+
+
+@pytest.mark.parametrize(
     ("error", "word"), [("ValueError: no", "error"), (None, "hang"), ("", "silent")]
 )
 def test_a_program_fails_if_its_map_prints_nothing(error: str | None, word: str) -> None:

@@ -1,62 +1,34 @@
 """The notes on a map's error appear only where they are true."""
 
 import pickle
-import sys
 import threading
-from types import ModuleType
 
 import pytest
 
-from parallelz import EngineError, RemoteError, SerializationError
+from parallelz import SerializationError
+from parallelz.errors import CUT_FILES_NOTE
 from parallelz.parallel_map import map_errors
 from parallelz.serialize import payload
-
-HEAD = """
-import json, os, shutil, sys
-from subprocess import run
-
-def helper(path):
-    path.write_text("done")
-
-def f(k):
-    """
-WRITING = [
-    "open(k, 'w')",
-    "print(1, file=k.open(mode='ab'))",
-    "h5py.File(k, 'r+')",
-    "np.savetxt(k, [1])",
-    "table.to_csv(k)",
-    "json.dump(1, k)",
-    "run(['solver', k])",
-    "os.system(k)",
-    "shutil.copy(k, 'out')",
-    "helper(k)",
-]
-READING = [
-    "return 1 / k",
-    "return open(k).read()",
-    "return json.load(open(k, 'rb'))",
-    "return h5py.File(k, 'r')",
-    "return pd.to_datetime(k.rename('w')).copy()",
-    "return model.run(json.dumps(k))",
-    "sys.stderr.write(k)",
-]
 
 
 def notes_of(error):
     return getattr(error, "__notes__", [])
 
 
-@pytest.mark.parametrize("body", WRITING + READING)
-@pytest.mark.parametrize("make", [lambda: RemoteError("OSError", "bad"), EngineError])
-def test_only_a_function_that_writes_gets_one_note_on_cut_files(body, make, monkeypatch):
-    script = ModuleType("__main__")
-    monkeypatch.setitem(sys.modules, "__main__", script)
-    exec(HEAD + body, vars(script))
-    error = make()
-    for _ in range(2):
-        map_errors.note_cut_files(error, script.f)
-    assert ["incomplete" in note for note in notes_of(error)] == [True] * (body in WRITING)
+@pytest.mark.parametrize(
+    ("tasks", "starts"),
+    [
+        ([], []),
+        ([range(3, 4)], ["Item 3 did not finish in time and was interrupted"]),
+        (
+            [range(7, 8), range(2, 4), range(0, 2)],
+            ["Items 0 to 3, 7 did not finish in time and were interrupted"],
+        ),
+    ],
+)
+def test_a_note_names_the_items_that_were_cut(tasks, starts):
+    map_errors.note_cut_items(error := ValueError(), tasks)
+    assert notes_of(error) == [f"{each}, {CUT_FILES_NOTE}" for each in starts]
 
 
 class Refusing:

@@ -122,6 +122,7 @@ import contextlib, os, signal, sys, time
 from functools import partial
 from pathlib import Path
 import parallelz
+from parallelz.parallel_map import patience
 
 def fit(number, ending, program):
     if number == 0:
@@ -143,6 +144,7 @@ def fit(number, ending, program):
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.default_int_handler)
     kind, ending = sys.argv[1:]
+    patience.FINISH_MIN_S = 0
     task = partial(fit, ending=ending, program=os.getpid())
     with contextlib.suppress(ValueError, KeyboardInterrupt):
         if kind in ("cached", "spawned"):

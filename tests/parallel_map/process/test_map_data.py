@@ -207,8 +207,11 @@ def test_forks_accept_what_cannot_be_pickled_only_without_copies():
 
 @pytest.mark.usefixtures("anywhere")
 @pytest.mark.parametrize("copy", [True, False])
-def test_a_shared_generator_still_gets_its_warning(copy):
-    with pytest.warns(parallelz.CorrectnessWarning, match="same random generator"):
+def test_a_shared_generator_gets_a_warning_and_then_an_error(copy):
+    with (
+        pytest.warns(parallelz.CorrectnessWarning, match="same random generator"),
+        pytest.raises(parallelz.UnsafeMap, match="same random generator"),
+    ):
         quiet_map(lambda rng: rng.random(), [random.Random(1)] * 4, copy=copy)
 
 

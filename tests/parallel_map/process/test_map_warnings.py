@@ -15,7 +15,7 @@ import random
 rng = random.Random()
 renewed = random.Random()
 def trial(towns):
-    return {town: rng.random() for town in towns}, repeatable()
+    return {town: town or rng.random() for town in towns}, repeatable()
 def repeatable():
     global renewed
     renewed = random.Random(1)

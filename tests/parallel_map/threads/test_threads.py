@@ -115,7 +115,7 @@ def test_a_frozen_error_is_the_original_in_a_seeded_map(n):
     assert tmap(fail, [7], n=n, seed=1, return_exceptions=True) == [FrozenError(7)]
 
 
-def test_an_error_starts_no_item_but_keeps_the_running_ones(ending, monkeypatch, capsys):
+def test_an_error_starts_no_item_but_keeps_the_running_ones(monkeypatch, capsys):
     monkeypatch.setattr(crew, "PATIENCE_S", 0)
     started, is_running, is_told = [], threading.Event(), threading.Event()
     explain = crew.Crew._explain_wait
@@ -127,7 +127,7 @@ def test_an_error_starts_no_item_but_keeps_the_running_ones(ending, monkeypatch,
             assert is_running.wait(TIMEOUT_S)
             raise ConnectionError("refused")
         is_running.set()
-        return ending.wait(TIMEOUT_S) and is_told.wait(TIMEOUT_S)
+        return is_told.wait(TIMEOUT_S)
 
     with pytest.raises(ConnectionError) as caught:
         tmap(ask, range(100), n=2)

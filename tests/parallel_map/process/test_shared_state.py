@@ -1,0 +1,100 @@
+"""A map is refused if workers see its items share a generator, or fill the program's list."""
+
+import random
+import subprocess
+import sys
+import warnings
+
+import numpy as np
+import pytest
+
+import parallelz
+from parallelz import UnsafeMap
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.forks,
+    pytest.mark.usefixtures("back_end"),
+    pytest.mark.filterwarnings("default::parallelz.CorrectnessWarning"),  # the earlier guesses
+]
+
+
+@pytest.fixture(params=["map", "cached", "imap"])
+def run(request, tmp_path):
+    function = parallelz.imap if request.param == "imap" else parallelz.map
+    options = {"cache": tmp_path} if request.param == "cached" else {}
+    return lambda f, items: list(function(f, items, n=2, progress=False, **options))
+
+
+def test_items_that_draw_from_one_generator_are_refused_each_time(run):
+    rng = np.random.default_rng(0)
+    for _ in range(2):  # the first attempt must not fill the cache
+        with pytest.raises(UnsafeMap, match=r"'rng'.*parallelz\.rng\(\).*seed=1\)$") as caught:
+            run(lambda k: k + rng.random(), range(2))
+        assert not getattr(caught.value, "results", None)
+        assert "view" not in str(caught.value)
+
+
+def test_a_generator_that_only_one_item_draws_from_is_no_obstacle(run):
+    rng = random.Random(1)
+    first = random.Random(1).random()
+    assert run(lambda k: k == 2 and rng.random(), range(4)) == [False, False, first, False]
+
+
+def test_generators_in_the_same_state_are_not_shared():
+    generators = [random.Random(1) for _ in range(12)]
+    drawn = parallelz.map(lambda rng: rng.random(), generators, n=2, progress=False)
+    assert drawn == [random.Random(1).random()] * 12
+
+
+def test_coroutines_that_draw_are_refused():
+    rng = random.Random(1)
+
+    async def draw(_):
+        return rng.random()
+
+    with pytest.raises(UnsafeMap):
+        parallelz.map(draw, range(2), n=2, chunksize=1, progress=False)
+
+
+def test_only_a_filter_that_names_the_error_allows_the_map():
+    rng = random.Random(1)
+
+    def jitter(_):
+        return rng.random() < 1
+
+    warnings.simplefilter("ignore")
+    with pytest.raises(UnsafeMap) as caught:
+        parallelz.map(jitter, range(4), n=2, progress=False)
+    (note,) = (each for each in caught.value.__notes__ if "filterwarnings" in each)
+    exec(note[note.index("warnings.") :].removesuffix("."), {"warnings": warnings})
+    assert parallelz.map(jitter, range(4), n=2, progress=False) == [True] * 4
+
+
+FILLING = """
+import parallelz
+
+def fill(k):
+    rows.append(k)
+
+def remember(k):
+    if k not in memo:
+        memo[k] = k * k
+    print(memo[k], end="", flush=True)
+
+rows, memo = [], {}
+for run in parallelz.map, lambda *args, **options: list(parallelz.imap(*args, **options)):
+    run(remember, [2, 2], n=1, progress=False)
+    try:
+        run(fill, range(4), n=2, progress=False)
+    except parallelz.UnsafeMap as error:
+        print(error)
+print(len(rows), len(memo))
+"""
+
+
+def test_a_filled_list_that_the_program_reads_is_refused_but_a_memo_is_not(tmp_path):
+    (tmp_path / "script.py").write_text(FILLING)
+    said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
+    assert said.count("44the function returns nothing, and changes 'rows'") == 2
+    assert said.count("results = parallelz.map(f, items)") == 2
