@@ -15,6 +15,7 @@ from parallelz.protocol.messages import (
     AskSaved,
     AskStacks,
     AskState,
+    AttemptFailed,
     BatchEnded,
     BatchFinished,
     CancelTasks,
@@ -165,6 +166,7 @@ ToClient = (
     | BatchEnded
     | TasksConfirmed
     | LiveOutput
+    | AttemptFailed
     | WidgetsChanged
     | DebuggerSaid
     | FetchValues

@@ -31,8 +31,9 @@ async def serve(given: Given, answer: Callable[[str], None]) -> None:
     if "interface" not in options:
         options.setdefault("host", given.ip)
     if kind == "Scheduler":
-        options.setdefault("dashboard_address", f"{given.ip}:8787")  # dask's usual port
+        options.setdefault("dashboard_address", "127.0.0.1:8787")  # it has no password
     else:
+        options.setdefault("dashboard_address", "127.0.0.1:0")
         options.setdefault("nthreads", max(usable_core_count() // engine_count, 1))
         # dask would divide by the cores of this process, which MPI may have bound to one.
         share = distributed.system.MEMORY_LIMIT // engine_count

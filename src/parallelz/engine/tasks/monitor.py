@@ -24,6 +24,7 @@ from parallelz.engine.runtime.hints import working_directory
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks.killed_programs import KilledPrograms
 from parallelz.serialize.functions.initializers import after_step
+from parallelz.serialize.modules.program_environment import follower
 from parallelz.system.processes import descendants
 from parallelz.system.processes.descendants import (
     END_GRACE_S,
@@ -90,6 +91,7 @@ class TaskMonitor:
         self._created_s = self._began_s = clock()
         self._earlier_pid = 0  # decides for a process that started in the same tick as the task
         self.directory = working_directory()
+        follower.after_chdir = lambda: setattr(self, "directory", working_directory())
         self._function: object = None  # of the last turn
         self._short_count: float = 0  # of items in a row
         self._peak_bytes = self._file_bytes = 0

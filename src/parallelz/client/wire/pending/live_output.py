@@ -10,7 +10,7 @@ import msgspec
 from parallelz.errors import SerializationError
 from parallelz.ids import NOWHERE, EngineId
 from parallelz.protocol.messages import LiveOutput
-from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Published, cut_mark
+from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, Published, cut_mark
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.payload import load
 
@@ -88,6 +88,8 @@ class LiveTask(msgspec.Struct):
         The last `KEPT_LENGTH_MAX` characters that have arrived.
     changing
         Progress bars and other lines that follow stdout and stderr, and may still change.
+    outputs
+        All output, if this run has failed and its engine has survived.
     """
 
     run: int
@@ -97,6 +99,7 @@ class LiveTask(msgspec.Struct):
     changing: tuple[str, str] = ("", "")
     displays: list[dict[str, Any]] = []
     data: list[Published] = []
+    outputs: Outputs | None = None
 
     def take(self, message: LiveOutput) -> None:
         """Add what a running task has newly printed, displayed or published to its record.
