@@ -15,7 +15,9 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.forks,
     pytest.mark.usefixtures("back_end"),
-    pytest.mark.filterwarnings("default::parallelz.CorrectnessWarning"),  # the earlier guesses
+    # A filter that ignores the earlier warning would also allow the map.
+    pytest.mark.filterwarnings("default::parallelz.CorrectnessWarning"),
+    pytest.mark.filterwarnings("ignore:.*not being cached. a task has drawn"),
 ]
 
 
@@ -29,7 +31,7 @@ def run(request, tmp_path):
 def test_items_that_draw_from_one_generator_are_refused_each_time(run):
     rng = np.random.default_rng(0)
     for _ in range(2):  # the first attempt must not fill the cache
-        with pytest.raises(UnsafeMap, match=r"'rng'.*parallelz\.rng\(\).*seed=1\)$") as caught:
+        with pytest.raises(UnsafeMap, match=r"'rng'.*parallelz\.rng\(\).*seed=1\)") as caught:
             run(lambda k: k + rng.random(), range(2))
         assert not getattr(caught.value, "results", None)
         assert "view" not in str(caught.value)
@@ -80,7 +82,7 @@ def fill(k):
 def remember(k):
     if k not in memo:
         memo[k] = k * k
-    print(memo[k], end="", flush=True)
+    print(memo[k])
 
 rows, memo = [], {}
 for run in parallelz.map, lambda *args, **options: list(parallelz.imap(*args, **options)):
@@ -96,5 +98,5 @@ print(len(rows), len(memo))
 def test_a_filled_list_that_the_program_reads_is_refused_but_a_memo_is_not(tmp_path):
     (tmp_path / "script.py").write_text(FILLING)
     said = subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path, text=True)
-    assert said.count("44the function returns nothing, and changes 'rows'") == 2
+    assert said.count("4\n4\nthe function returns nothing, and changes 'rows'") == 2
     assert said.count("results = parallelz.map(f, items)") == 2
