@@ -4,6 +4,7 @@ This package needs no cluster. A call takes these steps::
 
     serialize.fingerprints   computes the key, from the code, its data and the item
     storage                  finds the results that are stored under that key
+    versions                 compares the versions of a function, as for ``accept=``
     entries                  checks that the files behind a result have not changed, with the
                              help of `files`, `folders` and `questions`
     watching/                records which files a task uses, while it runs

@@ -196,10 +196,11 @@ exit status: 0 success, even if there was nothing to sign, 1 failure, 2 wrong op
     "cache": """\
 List or clear the results that calls with cache=True have stored.
 
-example: list them, and delete those of the function simulate
+example: list them, delete those of the function simulate, or only one version
 
   $ ipclusterz cache
   $ ipclusterz cache clear --function simulate
+  $ ipclusterz cache clear --version 5f0c2e91ab
 
 exit status: 0 success, even if the cache is empty, 1 failure, 2 wrong option
 """,
@@ -343,6 +344,9 @@ def _add_stored_results(commands: Commands) -> None:
         help="the directory that was given as cache= (default: IPython's)",
     )
     cache.add_argument("--function", metavar="NAME", help="only the results of this function")
+    cache.add_argument(
+        "--version", metavar="ID", help="only this version, as the list shows it"
+    )
     results.add_argument("names", nargs="*", metavar="NAME", help="only these maps")
 
 
