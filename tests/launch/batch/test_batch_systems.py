@@ -15,6 +15,7 @@ from parallelz.launch.batch.htcondor import HTCondor, HTCondorEngines
 from parallelz.launch.batch.job import BatchOptions, job_script, spread
 from parallelz.launch.batch.lsf import LSF
 from parallelz.launch.batch.pbs import PBS
+from parallelz.launch.batch.queue import UNSEEN
 from parallelz.launch.batch.sge import SGE, SGEOptions
 from parallelz.launch.batch.slurm import Slurm, SlurmEngines
 from parallelz.launch.batch.system import BatchSystem, Job, Request, clock, to_walltime_s
@@ -510,6 +511,46 @@ def test_every_slurm_command_goes_to_the_cluster_of_its_job() -> None:
             assert [word for word in command if "gpu" in word] == expected
 
 
+@pytest.mark.parametrize(
+    ("rows", "state", "is_stuck"),
+    [
+        (["7_[3-4%2]|PENDING|Resources", "7_1|FAILED|", "7_2|RUNNING|"], "running", False),
+        (["7_[2-4]|PENDING|JobHeldUser", "7_1|FAILED|"], "held", True),
+        (["7_1|COMPLETED|", "7_2|FAILED|", "70|RUNNING|"], "ended", False),
+        (["7+0|COMPLETED|", "7+1|RUNNING|"], "running", False),
+        (["7|REVOKED|", "7|RUNNING|"], "running", False),  # in a federation
+        (["7|PENDING|PartitionConfig", "7|PENDING|Priority"], "waiting", False),
+        (["7|RESV_DEL_HOLD|"], "held", True),
+        (["7|PENDING|JobHoldMaxRequeue"], "held", True),
+    ],
+)
+def test_a_slurm_job_ends_with_the_last_of_its_rows(rows, state, is_stuck):
+    for each in (rows, rows[::-1]):
+        job = Slurm().states("\n".join(each))["7"]
+        assert (job.state, job.is_stuck) == (state, is_stuck)
+
+
+def test_an_array_has_failed_if_any_element_has() -> None:
+    assert Slurm().end("COMPLETED|0:0\nFAILED|3:0\nCOMPLETED|0:0\n") == Job(
+        "ended", "FAILED", 3
+    )
+    assert LSF().states("7|EXIT|3|-|-\n7|DONE|-|-|-") == {"7": Job("ended", "", 3)}
+    assert LSF().states("7|RUN|-|-|-\n7|EXIT|3|-|-") == {"7": Job("running")}
+
+
+def test_a_revoked_job_is_judged_by_its_sibling_and_cancelled_if_that_is_silent() -> None:
+    revoked = "JobId=7 JobState=REVOKED Reason=None ExitCode=0:0\n"
+    completed = revoked.replace("REVOKED", "COMPLETED")
+    assert Slurm().end(completed + revoked) == Job("ended", "COMPLETED", 0)
+    for alone in (Slurm().end(revoked), Slurm().states("7|REVOKED|")["7"]):
+        assert alone is not None
+        assert (alone.state, UNSEEN in alone.why) == ("ended", True)
+
+
+def test_a_wrapper_of_sbatch_may_name_the_cluster_in_words() -> None:
+    assert Slurm().job_id("Submitted batch job 77 on cluster gpu\n") == "77;gpu"
+
+
 def test_only_scontrol_is_believed_if_it_calls_a_job_alive() -> None:
     shown = "JobId=7 JobState=PENDING Reason=Priority ExitCode=0:0"
     assert Slurm().end(shown) == Job("waiting", "Priority")
@@ -570,6 +611,13 @@ def test_a_job_asks_for_gpus_unless_a_directive_does(
         ("PartitionTimeLimit", True),
         ("QOSMaxWallDurationPerJobLimit", True),
         ("AssocMaxMemPerNode", True),
+        ("DependencyNeverSatisfied", True),
+        ("BadConstraints", True),
+        ("AccountNotAllowed", True),
+        ("InvalidQOS", True),
+        ("MaxMemPerLimit", True),
+        ("QOSMinGRES", True),
+        ("Dependency", False),
         ("QOSMaxCpuPerUserLimit", False),
         ("PartitionNodeLimit", False),  # nodes may only be down
         ("Priority", False),
