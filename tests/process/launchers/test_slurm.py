@@ -34,6 +34,7 @@ from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
 from parallelz.launch.batch import queue
 from parallelz.launch.batch.slurm import SlurmEngines
+from parallelz.launch.batch.system import Job
 from parallelz.launch.cluster_file import cancel_jobs
 
 pytestmark = pytest.mark.service
@@ -94,6 +95,41 @@ def test_a_job_is_followed_although_sbatch_timed_out(
         job_id = rc[0].apply_sync(os.getenv, "SLURM_JOB_ID")
         assert isinstance(rc.cluster, Cluster)
         assert rc.cluster.engine_sets["1"].to_facts().details["jobs"] == job_id
+
+
+def test_an_array_outlives_its_first_element(slurm: Slurm, tmp_path: Path) -> None:
+    template = "#!/bin/sh\n#SBATCH --array=1-3%1 -o /dev/null\n"
+    template += "test $$SLURM_ARRAY_TASK_ID = 1 && exit 3\nsleep 600\n"
+    cluster = slurm_cluster(tmp_path, 3, template=template)
+    cluster.start_cluster_sync()
+    try:
+        job = cluster.engine_set.to_facts().details["jobs"]
+        running = partial(slurm.run, "squeue", "-h", "-t", "running", "-o", "%i")
+        slurm.wait_until(lambda: running() == f"{job}_2")
+        assert SlurmEngines.queue.ask([job]) == {job: Job("running", "RUNNING")}
+    finally:
+        cluster.stop_cluster_sync()
+    assert slurm.run("squeue", "-h", "-t", "pending,running") == ""
+
+
+def test_a_pool_only_warns_if_its_job_cannot_be_cancelled(
+    slurm: Slurm,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    fake_scancel = tmp_path / "scancel"
+    fake_scancel.write_text("#!/bin/sh\necho Unable to contact slurm controller >&2; exit 1\n")
+    fake_scancel.chmod(0o700)
+    with monkeypatch.context() as outage:
+        outage.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+        outage.setattr("parallelz.launch.batch.engines.REFUSAL_WAIT_S", 0)
+        with Pool(1, cluster_options={"engines": "slurm"}) as pool:
+            job = pool.apply(os.getenv, ["SLURM_JOB_ID"])
+        pool.join()
+    slurm.run("scancel", job)
+    assert f"slurm has not cancelled the jobs {job}: scancel failed" in caplog.text
+    slurm.wait_until(lambda: SlurmEngines.queue._thread is None)  # it has seen the job end
 
 
 def test_a_cluster_of_jobs_can_be_looked_at(

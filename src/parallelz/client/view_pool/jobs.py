@@ -7,6 +7,7 @@ waits for it, and it keeps its pool alive until then.
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 import time
 from collections import deque
@@ -35,6 +36,8 @@ from parallelz.system.processes.locks import lock_of_process
 from parallelz.system.signals import waits
 
 __tracebackhide__ = is_parallelz_error
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -143,7 +146,10 @@ class Jobs:
         try:
             self.take_end(TERMINATED)
         finally:
-            release()
+            try:
+                release()
+            except ClusterError as error:  # no caller could catch it, and the results stand
+                logger.warning("! %s", error)
 
 
 class _Tasks:
