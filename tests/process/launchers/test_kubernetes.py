@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -9,6 +10,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import psutil
@@ -28,6 +30,7 @@ from helpers_processes import words_of
 from msgspec.structs import replace
 
 from parallelz import Cluster, ClusterError, EngineError
+from parallelz.launch.kubernetes import engines
 from parallelz.launch.kubernetes.manifests import TEMPLATE
 from parallelz.transport.security import read_connection_file
 
@@ -338,6 +341,33 @@ def test_engines_use_the_image_of_the_pod_that_starts_them(
             assert pod["spec"]["containers"][0]["image"] == "notebooks:7"
     finally:
         kubernetes.run("kubectl", "delete", "pod", "notebook", "--now")
+
+
+def test_a_job_may_wait_in_a_queue_and_kubectl_may_ask_before_deleting(
+    kubernetes: Kubernetes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = [{"name": "interactive", "default": "true"}]
+    kuberc = {"apiVersion": "kubectl.config.k8s.io/v1beta1", "kind": "Preference"}
+    (tmp_path / "kuberc").write_text(
+        json.dumps({**kuberc, "defaults": [{"command": "delete", "options": options}]})
+    )
+    monkeypatch.setenv("KUBERC", str(tmp_path / "kuberc"))
+    template = TEMPLATE.replace("  completionMode", "  suspend: true\n  completionMode")
+    cluster = kubernetes_cluster(tmp_path, 1, template=template, walltime=600)
+    with monkeypatch.context() as long_ago:  # it has waited for longer than its walltime
+        long_ago.setattr(engines, "time", SimpleNamespace(time=lambda: time.time() - 1000))
+        cluster.start_cluster_sync()
+    try:
+        wait_for(lambda: "it is suspended" in cluster.engine_set.why_waiting())
+        assert cluster.engine_set.is_queued
+        assert not cluster.engine_set.shortfall()
+        resume = '--patch={"spec": {"suspend": false}}'
+        kubernetes.run("kubectl", "patch", "job", job_of(cluster), resume)
+        with cluster.connect_client_sync() as rc:
+            rc.wait_for_engines(1, timeout=TIMEOUT_S)
+            assert rc.load_balanced_view().apply_async(abs, -1).get(TIMEOUT_S) == 1
+    finally:
+        cluster.stop_cluster_sync()
 
 
 def test_a_manifest_of_ones_own_is_used(kubernetes: Kubernetes, tmp_path: Path) -> None:
