@@ -206,7 +206,12 @@ def test_patterns_are_those_of_python(
 # -- the database --------------------------------------------------------------------------
 
 
-def test_clusters_that_start_at_the_same_time_make_the_tables_once(url: str) -> None:
+@pytest.mark.parametrize("level", ["read committed", "serializable"])
+def test_clusters_that_start_at_the_same_time_make_the_tables_once(
+    url: str, level: str
+) -> None:
+    name = psycopg.conninfo.conninfo_to_dict(url)["dbname"]
+    administer(url, f"ALTER DATABASE {name} SET default_transaction_isolation = '{level}'")
     with ThreadPoolExecutor(8) as pool:
         stores = list(pool.map(opened_by, [url] * 8, map(str, range(8))))
     for number, opened in enumerate(stores):

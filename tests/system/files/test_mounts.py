@@ -19,6 +19,7 @@ mds@o2ib:/a /lustre1 lustre rw,flock,lazystatfs 0 0
 mds@o2ib:/b /lustre2 lustre rw,localflock 0 0
 gpfs0 /gpfs gpfs rw 0 0
 beegfs_nodev /bee beegfs rw 0 0
+/dev/cvfsctl1_vol0 /stornext cvfs rw 0 0
 ada@desk: /desk fuse.sshfs rw,nosuid 0 0
 """
 
@@ -36,6 +37,7 @@ ada@desk: /desk fuse.sshfs rw,nosuid 0 0
         ("/lustre2/x", True, False),
         ("/gpfs/x", True, True),
         ("/bee/x", True, False),
+        ("/stornext/x", True, False),
         ("/desk/x", True, False),
     ],
 )
