@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -160,3 +161,14 @@ def test_a_class_whose_attributes_cannot_be_set_fails_each_time(
     for _ in range(2):
         with pytest.raises(AttributeError, match="it is closed"):
             load(*sent)
+
+
+def test_a_pydantic_model_leaves_the_variables_of_its_function_behind() -> None:
+    pydantic = pytest.importorskip("pydantic")
+    lock = threading.Lock()  # pydantic notes it, and it cannot be pickled
+
+    class Star(pydantic.BaseModel):  # type: ignore[name-defined,misc]
+        name: str
+
+    with lock:
+        assert load(*dump(Star(name="Vega"))) == Star(name="Vega")
