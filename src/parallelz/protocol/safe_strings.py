@@ -5,7 +5,9 @@ from __future__ import annotations
 import numbers
 import re
 import reprlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Any
 
 TEXT_LENGTH_MAX = 100_000
 """Longest message or traceback in characters; the middle of a longer one is cut."""
@@ -55,8 +57,26 @@ def brief_repr(value: object) -> str:
 
     If `__repr__` fails, the name of the type stands in for it.
     """
-    text = repr_of(value)
+    text = "".join(islice(_repr_parts(value), _BRIEF_LENGTH_MAX + 1))
     return text if len(text) <= _BRIEF_LENGTH_MAX else f"{text[:_BRIEF_LENGTH_MAX]}..."
+
+
+def _repr_parts(value: Any) -> Iterator[str]:  # noqa: ANN401 - of any type
+    """Yield the start of a repr lazily, because that of a container may not fit in memory."""
+    kind = type(value)
+    if kind in (str, bytes, bytearray):
+        yield repr(value[:_BRIEF_LENGTH_MAX])
+    elif kind in (list, tuple, set, dict) and value:
+        opening, closing = {list: ("[", "]"), tuple: ("(", ")")}.get(kind, ("{", "}"))
+        for index, each in enumerate(value.items() if kind is dict else value):
+            yield ", " if index else opening
+            if kind is dict:
+                yield from chain(_repr_parts(each[0]), [": "], _repr_parts(each[1]))
+            else:
+                yield from _repr_parts(each)
+        yield ",)" if kind is tuple and len(value) == 1 else closing
+    else:
+        yield repr_of(value)
 
 
 class _ShortRepr(reprlib.Repr):

@@ -31,7 +31,7 @@ Sliceable = Any
 def check_chunksize(chunksize: SupportsIndex) -> int:
     size = integer_of(chunksize)
     if size is None or size < 1:
-        raise ValueError(f"chunksize must be 1 or more, not {chunksize!r}")
+        raise ValueError(f"chunksize must be 1 or more, not {brief_repr(chunksize)}")
     return size
 
 
