@@ -9,6 +9,7 @@ from time import process_time
 
 import numpy as np
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import AsyncHubResult, Client, Cluster
 from parallelz.client.history import plain_query
@@ -60,6 +61,18 @@ def test_a_query_for_running_tasks_warns_unless_it_includes_pending_ones():
         plain_query({"label": "running", "status": "failed"})
 
 
+def test_another_client_resubmits_a_task_that_took_a_pending_result(
+    rc: Client, profile_dir: Path, tmp_path: Path
+) -> None:
+    view = rc.load_balanced_view()
+    view.apply_sync(abs, 0)  # so that the input is not this client's first task
+    step = view.apply_async(repr, view.apply_async(wait_at, tmp_path / "gate"))
+    (tmp_path / "gate").touch()
+    expected = step.get(TIMEOUT_S)
+    with Client(profile_dir=profile_dir) as other:
+        assert other.resubmit(step.msg_ids[0]).get(TIMEOUT_S) == expected
+
+
 def test_another_client_takes_results_up(rc: Client, profile_dir: Path) -> None:
     good = rc.view().apply_async(divide, 1, 2)
     bad = rc.view().apply_async(divide, 1, 0)
@@ -76,8 +89,8 @@ def test_another_client_takes_results_up(rc: Client, profile_dir: Path) -> None:
             other.get_result("nobody-0")
         unread = other.get_result(good.msg_ids[0])
         # To show it, nobody is asked.
-        assert repr(unread) == "<AsyncHubResult(get_result): ready() looks for it>"
-        assert "ready() looks for it" in unread._repr_html_()
+        assert repr(unread) == "<AsyncHubResult(get_result): pending when last checked>"
+        assert "pending when last checked" in unread._repr_html_()
     assert repr(unread) == "<AsyncHubResult(get_result): this client was closed>"
 
 

@@ -264,12 +264,13 @@ def _values_of(saved: SavedMap, *, return_exceptions: bool) -> list[Any]:
     are_saved = [task.read(saved) for task in tasks]  # first, so that they share pages
     values: list[Any] = []
     lacking: dict[str, list[int]] = {}
+    waiting = f". If it is still queued or running, rc.get_result({name!r}).get() waits for it"
     for task, is_saved in zip(tasks, are_saved, strict=True):
         task.fetch()
         if is_saved:
             value = outcome_of(ledger, task, 0)
         else:  # only its cluster knows whether it is lost
-            value = Failed(TaskLost(f"item {task.item} has no saved result yet"))
+            value = Failed(TaskLost(f"item {task.item} has no saved result yet{waiting}"))
         kind = "missing" if not is_saved else "failed" if task.has_failed else "unreadable here"
         task.answer = None  # frees the pickle
         if isinstance(value, Failed):
@@ -284,7 +285,6 @@ def _values_of(saved: SavedMap, *, return_exceptions: bool) -> list[Any]:
         f"{len(items)} {kind} (items {numbers_text(range(i, i + 1) for i in items)})"
         for kind, items in lacking.items()
     ]
-    waiting = f". If it is still queued or running, rc.get_result({name!r}).get() waits for it"
     raise CompositeError(
         f"{name!r} is incomplete: of {len(values)}, {' and '.join(kinds)}. Use"
         f" return_exceptions=True for the rest, or rc.resubmit({name!r}) to complete it"

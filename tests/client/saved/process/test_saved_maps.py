@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -13,7 +14,7 @@ import time
 import numpy as np
 import psutil
 import pytest
-from helpers_gate import append
+from helpers_gate import append, wait_at
 from helpers_systems import KILLED_STATUS, open_to_everyone
 
 import parallelz
@@ -284,3 +285,18 @@ def test_it_survives_kills_of_program_controller_and_engines(tmp_path):
     assert [(each.number, each.values.sum()) for each in parallelz.load("night run")] == [
         (n, n * (LENGTH if n % 3 == 0 else 5)) for n in range(50)
     ]
+
+
+def test_why_and_story_take_the_name_of_a_map(rc, lv, tmp_path):
+    night = lv.map_async(wait_at, [tmp_path / "gate"] * 2, save_as="tonight")
+    night.wait_for_send()
+    try:
+        sentences = rc.why("tonight")
+        assert len(sentences) == len(rc.story("tonight")) == 2
+        assert all(re.search("queued|run|way|sent", each) for each in sentences), sentences
+        assert "there is no task tomorrow" in rc.why("tomorrow")
+        missing = parallelz.load("tonight", return_exceptions=True)[0]
+        assert "If it is still queued or running" in str(missing)
+    finally:
+        (tmp_path / "gate").touch()
+    night.get()
