@@ -90,12 +90,14 @@ def _hint_first(
     `then` is the previous hook. It shows the error, unless it is the default hook and the error
     comes from parallelz. Such an error gets a shorter traceback.
     """
-    from parallelz.client.results.error_text import error_text
-
     _add_hint(error)
     # Ubuntu installs apport's hook in every program.
     is_default = then is sys.__excepthook__ or "apport" in str(getattr(then, "__module__", ""))
     if is_default and isinstance(error, RemoteError):
+        # Not for other errors. This import calls `eval`, after which Python forgets that it
+        # must die by SIGINT, so a shell's loop would go on after Ctrl-C.
+        from parallelz.client.results.error_text import error_text
+
         streams.write("stderr", f"{error_text(error)}\n")
     elif is_default and (isinstance(error, ParallelzError) or _is_interrupted_wait(error)):
         with shortened(error):

@@ -20,6 +20,7 @@ from parallelz.system.signals.signal_names import NUMBERS, POSIX_NAMES, name_of
 
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*(?:([kMGT])(i?))?B?", re.IGNORECASE)
 _PREFIXES = "kMGT"
+_SECONDS_MAX = 1e9  # 31 years; much longer timeouts overflow in the system's calls
 _FLAGS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
@@ -178,7 +179,7 @@ def to_seconds(value: Measurable) -> float:
     number = _number(value)
     if not 0 < number < math.inf:
         raise ClusterError(f"must be a number more than 0, not {value!r}")
-    return number
+    return min(number, _SECONDS_MAX)
 
 
 def to_grace(value: Measurable) -> float:
