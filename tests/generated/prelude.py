@@ -123,7 +123,8 @@ def attempt(run, may_be_refused):
     except LookupError as error:
         outcome = f"LookupError{error.args}"
     except Exception as error:
-        if not (may_be_refused and type(error).__name__ in ("UnsafeMap", "CannotCache")):
+        is_refusal = type(error).__name__ == "UnsafeMap" or "is read-only" in str(error)
+        if not (may_be_refused and is_refusal):
             raise
         outcome = "refused"
     return [(({"outcome": outcome}, [], []), None)]
