@@ -13,8 +13,8 @@ This package needs no cluster. A call takes these steps::
 
 Read `entries` first. The cache's other parts stay outside, because imports point down:
 
-* `client.cache` takes these steps for a cluster, `parallel_map.cluster.whole_hit` before one
-  starts, and `parallel_map.threads.cached` for threads. Each needs its back end.
+* `client.cache` takes these steps for a cluster, and `parallel_map.cached` for the maps
+  that need none.
 * `serialize.fingerprints` has the keys. Saved maps and changes to modules need the same
   digests, and stored results name its modules.
 """

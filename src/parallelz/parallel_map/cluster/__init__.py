@@ -12,8 +12,8 @@ module in `providers`       when
 `new_cluster`               otherwise
 ==========================  ============================================================
 
-Before a cached map starts a new cluster, `whole_hit` looks its results up. If the cache has
-them all, no process starts. Otherwise the map goes on with that lookup where it can.
+Before a cached map starts a new cluster, `run` looks its results up, with the `prediction` of
+its engines. If the cache has them all, no process starts.
 
 `workers` connects a client to the cluster. When the map ends outside a `using` block, the
 workers flush their files and exit. The kept cluster then replaces them, so that the next map
