@@ -64,9 +64,19 @@ def test_each_client_of_a_cluster_waits_for_all(
         assert rc.ids == other.ids == [0, 1]
 
 
-def test_one_is_enough_if_the_cluster_is_adaptive_or_unknown(
-    start: Start, tmp_path: Path
+def test_a_plain_client_waits_for_all_but_goes_on_at_its_timeout(
+    start: Start, gate: Path, tmp_path: Path
 ) -> None:
+    start()
+    with Client(profile_dir=tmp_path) as plain:
+        with pytest.warns(ClusterWarning, match=r"only 1 of 2 engines.*0\.3 seconds"):
+            plain.wait_for_engines(timeout=0.3)
+        gate.touch()
+        plain.wait_for_engines(timeout=TIMEOUT_S)
+        assert plain.ids == [0, 1]
+
+
+def test_one_is_enough_if_the_cluster_is_adaptive(start: Start, tmp_path: Path) -> None:
     rc = start(n_max=3)
     with (
         Client(profile_dir=tmp_path) as plain,

@@ -1,6 +1,6 @@
 """More rows for `test_map_like_a_loop`, about what only forks can do or get wrong."""
 
-from helpers_map_scripts import DAMAGE, Error, Row, Warns
+from helpers_map_scripts import LOST, Error, Row, Warns
 
 LIBRARIES = {
     "four_threads_of_openmp_and_highs": Row(
@@ -166,7 +166,7 @@ WRITES = {
         + """
         result = each(lambda _: libc.fputs(b"row", table), [1])
         """,
-        forks=DAMAGE,
+        forks=LOST,
     ),
     "queue_inside_a_writer": Row(
         """

@@ -26,6 +26,7 @@ class Row(NamedTuple):
 NOT_SENT = Error("pickle|be sent|not sent|only in forks")
 OWN_COPY = Warns("returns nothing, and changes 'found'")
 DAMAGE = Warns("or damaged")
+LOST = Error("UnsafeMap: .* Their data is lost")
 NO_ARCHIVES = Error("cannot write to a compressed file or an archive")
 CONNECT = Error("(?s)BrokenPipeError.*connect inside the function")
 
@@ -292,7 +293,7 @@ WRITING = {
 
         result = each(lambda number: save(rows, number), range(4))
         """,
-        forks=DAMAGE,
+        forks=LOST,
         spawn=NOT_SENT,
         needs="h5py",
     ),
@@ -302,7 +303,7 @@ WRITING = {
         with h5py.File("run.h5", "w") as run:
             result = each(lambda k: run.create_dataset(str(k), data=[k]).size, range(4))
         """,
-        forks=DAMAGE,
+        forks=LOST,
         spawn=NOT_SENT,
         needs="h5py",
     ),
@@ -338,7 +339,7 @@ WRITING = {
             insert = "INSERT INTO fits VALUES (?)"
             result = each(lambda k: fits.execute(insert, [k]).rowcount, [1, 2])
         """,
-        forks=Warns("without a commit"),
+        forks=Error("UnsafeMap: .* without a commit"),
         spawn=NOT_SENT,
     ),
     "sqlite_of_each_task": Row(

@@ -13,6 +13,16 @@ from parallelz.system.machine.cores import thread_variables, usable_core_count
 from parallelz.system.processes.commands import import_from_working_directory
 
 
+def with_addresses(options: dict[str, Any], kind: str, ip: str) -> dict[str, Any]:
+    """Add where a scheduler or worker listens, unless the user's `options` say so.
+
+    Its web pages have no password, so other hosts must not reach them.
+    """
+    host = {} if "interface" in options else {"host": ip}
+    port = 8787 if kind == "Scheduler" else 0  # dask's usual ones
+    return {**host, "dashboard_address": f"127.0.0.1:{port}", **options}
+
+
 async def serve(given: Given, answer: Callable[[str], None]) -> None:
     """Run a dask scheduler or worker until it exits, or until standard input closes.
 
@@ -28,12 +38,8 @@ async def serve(given: Given, answer: Callable[[str], None]) -> None:
     kind: str
     options: dict[str, Any]
     kind, engine_count, options = pickle.loads(given.options)
-    if "interface" not in options:
-        options.setdefault("host", given.ip)
-    if kind == "Scheduler":
-        options.setdefault("dashboard_address", "127.0.0.1:8787")  # it has no password
-    else:
-        options.setdefault("dashboard_address", "127.0.0.1:0")
+    options = with_addresses(options, kind, given.ip)
+    if kind != "Scheduler":
         options.setdefault("nthreads", max(usable_core_count() // engine_count, 1))
         # dask would divide by the cores of this process, which MPI may have bound to one.
         share = distributed.system.MEMORY_LIMIT // engine_count

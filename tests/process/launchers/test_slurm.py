@@ -28,7 +28,7 @@ from helpers_manual import activate_environment, job_template
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 from helpers_warnings import wait_until_warned
 
-from parallelz import Cluster, ClusterError, ClusterWarning, EngineError, Pool
+from parallelz import Client, Cluster, ClusterError, ClusterWarning, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
@@ -513,6 +513,11 @@ def test_the_wait_for_all_engines_reports_a_queued_job_and_ends_with_it(
         cluster.start_engines_sync(1, launcher_options={"directives": ["--begin=now+1hour"]})
         with pytest.raises(TimeoutError, match="2 engines not ready"):
             rc.wait_for_engines(timeout=0.5)
+        with (
+            Client(profile_dir=tmp_path, cluster_id=cluster.cluster_id) as plain,
+            pytest.warns(ClusterWarning, match="1 of 2 engines.*the others are queued"),
+        ):
+            plain.wait_for_engines(timeout=TIMEOUT_S)
         arrival = rc.wait_for_engines(block=False)
         wait_until(rc, lambda: "1 of 2 engines have joined" in caplog.text)
         assert not arrival.done()

@@ -8,7 +8,8 @@ from parallelz.client.results.output.reader import LATE_MARK, OutputReader
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.engine.runtime.output import TaskOutput
 from parallelz.engine.tasks.workqueue import QueuedTask
-from parallelz.protocol.outputs import STREAM_LENGTH_MAX, cut_mark
+from parallelz.protocol.messages import AttemptFailed, LiveOutput
+from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, cut_mark
 
 ROWS_MAX = STREAM_LENGTH_MAX // 1024
 
@@ -63,3 +64,35 @@ def test_a_flood_counts_what_is_missing(options):
     assert len(before) >= STREAM_LENGTH_MAX // 2
     assert whole.startswith(before)
     assert whole[len(before) + int(count) :].splitlines() == after.splitlines()
+
+
+def live(run, text):
+    return LiveOutput("client-1", run, text, lengths=(len(text), 0), engine_id=run)
+
+
+FAILED = AttemptFailed("client-1", 1, 1, Outputs("try\nfail\n"))
+
+
+@pytest.mark.parametrize("is_read_at_once", [False, True])
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [FAILED],
+        [live(1, "try\n"), FAILED],
+        [FAILED, live(1, "try\n"), live(2, "again\n")],
+        [live(1, "try\n"), live(2, "again\n"), FAILED],  # they come on different links
+        [live(1, "try\nfail\n")],  # its engine has died
+        [live(1, "try\nfail\n"), live(2, "again\n")],
+    ],
+)
+def test_each_line_of_each_attempt_is_read_once(messages, is_read_at_once):
+    submission = Submission("client", 1, 0.0)
+    reader, read = OutputReader((submission, 0)), ""
+    for message in messages:
+        submission.show(0, message)
+        read += reader.read().texts[0] if is_read_at_once else ""
+    outputs = Outputs("again\ndone\n")
+    submission.take(0, Answer("ok", 2, 0.0, 0.0, b"", 0.0, outputs=outputs, retries=1))
+    read += reader.read().texts[0]
+    assert sorted(read.split()) == ["again", "done", "fail", "try"]
+    assert reader.read().texts == ("", "")

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import mmap
+import tempfile
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 
 from parallelz.client.wire.outgoing import copies
 from parallelz.client.wire.outgoing.copies import Copies
 from parallelz.protocol.buffers import Buffer
+from parallelz.system.files import spill_files
 
 NBYTES = 50_000
 
@@ -40,18 +44,34 @@ def test_calls_with_the_same_table_share_a_copy_until_it_changes() -> None:
     assert (first[0], third[0]) == (bytes(NBYTES), table)
 
 
-def test_copies_take_limited_memory_and_there_is_room_when_they_are_sent(
+def is_in_file(copy: Buffer) -> bool:
+    return isinstance(copy, memoryview) and isinstance(copy.obj, mmap.mmap)
+
+
+def test_copies_beyond_the_limit_go_to_files_until_there_is_room(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(copies, "BYTES_MAX", 2 * NBYTES)
-    made, images = Copies(), [bytearray([number]) * NBYTES for number in range(4)]
+    monkeypatch.setattr(spill_files, "FILE_BYTES", 2 * NBYTES)
+    made, images = Copies(), [bytearray([number]) * NBYTES for number in range(5)]
     waiting = [of(made, image)[0] for image in images]
-    images[1][0] = images[2][0] = 9
-    assert [bytes(buffer)[0] for buffer in waiting] == [0, 1, 9, 3]
+    for image in images:
+        image[0] = 9
+    assert waiting == [bytes([number]) * NBYTES for number in range(5)]
+    assert [*map(is_in_file, waiting)] == [False, False, True, True, True]
     waiting.clear()
-    (copy,) = of(made, images[3])
-    images[3][0] = 9
-    assert bytes(copy)[0] == 3
+    assert not is_in_file(of(made, images[3])[0])
+
+
+def test_copies_stay_in_memory_if_no_file_can_be_made(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(copies, "BYTES_MAX", 0)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    image = bytearray(NBYTES)
+    (copy,) = of(Copies(), image)
+    image[0] = 9
+    assert copy == bytes(NBYTES)
 
 
 def test_memory_that_was_sent_before_is_copied_however_much_waits(

@@ -14,6 +14,13 @@ LAB = """
 import functools, heapq, numpy
 STEPS, RANK, CALLS, FOUND, ARCHIVE, VERBOSE = 1, None, 0, [], [], False
 TABLE = numpy.zeros(200_000)
+GRID = numpy.zeros(2_200_000)
+def cell(_): return float(GRID[7])
+class Telescope:
+    @functools.cached_property
+    def gain(self): return 1
+TELESCOPE = Telescope()
+def gain(_): return TELESCOPE.gain
 def scaled(x): return STEPS * x
 def rank(_): return RANK
 def first(_): return STEPS, float(TABLE[0])
@@ -185,11 +192,28 @@ PROGRAMS = {
         with warns("an engine keeps its own value of lab.RANK"):
             assert one(lab.rank) == 7
     """,
-    "only lasting maps bring large changes": """
+    "each edit of large data that tasks name arrives": """
+        for value in 1, 2, 0:
+            lab.GRID[7] = value
+            assert one(lab.cell) == value
+    """,
+    "log records of a failed attempt reach its handlers": """
+        import logging.handlers, os
+        logging.root.addHandler(handler := logging.handlers.BufferingHandler(100))
+        def fit(_):
+            logging.warning("tried: %s", is_retry := os.path.exists("tried"))
+            open("tried", "w").close()
+            assert is_retry
+        lv.with_flags(retries=1).map_sync(fit, [1])
+        assert [each.getMessage() for each in handler.buffer] == ["tried: False", "tried: True"]
+    """,
+    "an assigned cached property reaches new workers": """
+        lab.TELESCOPE.gain = 5
+        assert parallelz.map(lab.gain, [0], context="spawn", progress=False) == [5]
+    """,
+    "only lasting maps bring large new values": """
         lab.STEPS, lab.TABLE[0] = 5, 7
-        with warns("changed lab.TABLE, but .* too large"):
-            assert one(lab.first) == (5, 0)
-        assert one(lab.first, save_as="edited") == (5, 7)
+        assert one(lab.first) == one(lab.first, save_as="edited") == (5, 7)
         lab.ARCHIVE.append(bytes(3_000_000))
         result = lv.map_async(lab.scaled, [1])
         assert result.get() == [5]

@@ -42,3 +42,4 @@ def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterat
         forks.resources = None  # so that the program's files close when it drops them
         for text in files.warnings():
             warn_user(text, CorrectnessWarning)
+    files.lost_writes.check()

@@ -1,0 +1,99 @@
+"""A map is refused if its workers end with data that belongs in a file of the program."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import sqlite3
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import parallelz
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.forks,
+    pytest.mark.linux(reason="only its maps fork"),
+    pytest.mark.usefixtures("back_end"),
+    pytest.mark.filterwarnings("ignore"),  # a filter for everything allows no loss
+]
+
+run = functools.partial(parallelz.map, n=2, progress=False)
+
+
+@pytest.fixture
+def fits(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+    with contextlib.closing(sqlite3.connect(tmp_path / "fits.db")) as database:
+        database.execute("CREATE TABLE fits (star)")
+        yield database
+
+
+@pytest.mark.parametrize("journal", ["DELETE", "WAL"])
+def test_uncommitted_rows_are_refused_unless_a_filter_names_them(fits, journal) -> None:
+    fits.execute(f"PRAGMA journal_mode = {journal}")
+
+    def insert(star):
+        return fits.execute("INSERT INTO fits VALUES (?)", [star]).rowcount
+
+    with pytest.raises(parallelz.UnsafeMap, match=r"changes to '.*fits\.db' are lost"):
+        run(insert, [7])
+    warnings.filterwarnings("ignore", "a task has changed")
+    assert run(insert, [7]) == [1]
+
+
+def test_late_commits_and_scratch_tables_lose_nothing(fits) -> None:
+    fits.execute("CREATE TEMP TABLE scratch (star)")
+
+    def insert(star):
+        fits.execute("INSERT INTO fits VALUES (?)", [star])
+        if star % 2:
+            fits.commit()
+        fits.execute("INSERT INTO scratch VALUES (?)", [star])
+        return star
+
+    assert run(insert, range(4), n=1) == [0, 1, 2, 3]
+    assert fits.execute("SELECT star FROM fits").fetchall() == [(0,), (1,), (2,), (3,)]
+
+
+def test_scratch_tables_may_be_used_in_a_transaction_of_the_program(fits) -> None:
+    fits.execute("CREATE TEMP TABLE scratch (star)")
+    fits.execute("INSERT INTO fits VALUES (1)")
+    assert run(lambda k: fits.execute("INSERT INTO scratch VALUES (?)", [k]).rowcount, [7]) == [
+        1
+    ]
+
+
+def test_bytes_in_a_buffer_of_c_are_refused_unless_tasks_flush(tmp_path: Path) -> None:
+    libc, path = ctypes.CDLL(None), tmp_path / "solver.log"
+    libc.fopen.restype = ctypes.c_void_p
+    log = ctypes.c_void_p(libc.fopen(bytes(path), b"a"))
+
+    def write(flushes):
+        libc.fputs(b"x", log)
+        return libc.fflush(log) if flushes else 0
+
+    try:
+        assert run(write, [True] * 3) == [0] * 3
+        assert path.read_text() == "xxx"
+        with pytest.raises(parallelz.UnsafeMap, match=r"solver\.log.*Their data is lost"):
+            run(write, [False] * 3)
+        assert path.read_text() == "xxx"
+    finally:
+        libc.fclose(log)
+
+
+def test_each_worker_may_load_the_same_part_of_a_file(tmp_path: Path) -> None:
+    (path := tmp_path / "names").write_text("Vega\nDeneb\nAltair\n")
+    with path.open() as file:
+        names = []
+
+        def name_of(number):
+            while len(names) <= number:
+                names.append(file.readline().strip())
+            return names[number]
+
+        assert run(name_of, [0, 1, 2] * 4) == ["Vega", "Deneb", "Altair"] * 4
