@@ -11,12 +11,11 @@ import atexit
 import io
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import wraps
 from types import FrameType
 from typing import Any
 
-from parallelz.engine.runtime.namespace import main_module
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.python import internals
@@ -43,7 +42,8 @@ class ExitCleanup:
 
     def record_handlers(self) -> None:
         """From now on, record the handlers that the user's code registers outside an import."""
-        register, unregister = atexit.register, atexit.unregister
+        register: Callable[..., object] = atexit.register
+        unregister = atexit.unregister
 
         @wraps(register)
         def record(call: Callable[..., object], /, *args: object, **kwargs: object) -> object:
@@ -59,7 +59,8 @@ class ExitCleanup:
 
         vars(atexit).update(register=record, unregister=forget)
 
-    def run(self) -> None:
+    def run(self, variables: Mapping[str, object]) -> None:
+        """Call the handlers, and then close the files among the engine's `variables`."""
         if not self.is_enabled:
             return
         while self._handlers:
@@ -68,7 +69,9 @@ class ExitCleanup:
                 call(*args, **kwargs)
             except BaseException:
                 logger.exception("! an exit handler of a task has raised an error")
-        for file in reversed(_files_of_tasks()):  # a wrapper before the file that it wraps
+        for file in reversed(
+            _files_of_tasks(variables)
+        ):  # a wrapper before the file that it wraps
             close_if_appending(file)
 
 
@@ -80,10 +83,10 @@ def _is_user_code_outside_import(frame: FrameType) -> bool:
     )
 
 
-def _files_of_tasks() -> list[Any]:
-    """Return the files among the engine's variables, unless a module has them, too."""
+def _files_of_tasks(variables: Mapping[str, object]) -> list[Any]:
+    """Return the files among these variables, unless a module has them, too."""
     kinds = io.IOBase, *imported("zipfile.ZipFile", "tarfile.TarFile")
-    files = [each for each in [*main_module().names.values()] if issubclass(type(each), kinds)]
+    files = [each for each in [*variables.values()] if issubclass(type(each), kinds)]
     if not files:
         return []
     modules = (each for name, each in sys.modules.copy().items() if name != "__main__")
