@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import os
 import pickle
 import posixpath
+import socket
 import sqlite3
+import threading
+import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +20,13 @@ import pytest
 
 from parallelz.cache.watching.observing import STOPPED_TEXT
 from parallelz.cache.watching.worker_observer import DRAWN_TEXT, WorkerObserver
-from parallelz.serialize.fingerprints.agreement import MAIN, Expected, Report, report_in
+from parallelz.serialize.fingerprints.agreement import (
+    MAIN,
+    Expected,
+    Report,
+    Reported,
+    report_in,
+)
 from parallelz.serialize.fingerprints.uses import CONTENT, SIZE
 
 Observe = Callable[..., WorkerObserver]
@@ -143,6 +153,33 @@ def test_a_stop_or_a_draw_keeps_that_result_out(
     observed = after_quiet_tasks(observer_of(), events.extend, **{name: events.__len__})
     assert report_of(observed([1])).objection == text
     assert observed([]) is None
+
+
+def test_a_secret_is_found_beside_an_object_without_a_pickle(observer_of: Observe) -> None:
+    key = "a-made-up-key-for-today"
+
+    def task(text: str) -> object:
+        with urllib.request.urlopen("data:,"):
+            return threading.Lock(), (k for k in "ab"), text
+
+    observed = after_quiet_tasks(observer_of(api_key=key), task)
+    assert [*observed("harmless")[1]] == ["a", "b"]
+    assert isinstance(observed(key), Reported)
+
+
+def test_a_library_s_failed_request_does_not_count(observer_of: Observe) -> None:
+    source = "def check(url):\n    with suppress(OSError):\n        opener.open(url)"
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        results = []
+        for module in ("some_library", "__main__"):
+            names = {"__name__": module, "suppress": contextlib.suppress, "opener": opener}
+            exec(source, names)
+            results.append(after_quiet_tasks(observer_of(), names["check"])(url))
+    assert results[0] is None
+    assert "received no response" in report_of(results[1]).objection
 
 
 def test_another_working_directory_is_noticed(observer_of: Observe) -> None:

@@ -7,8 +7,8 @@ This package needs no cluster. A call takes these steps::
     versions                 compares the versions of a function, as for ``accept=``
     entries                  checks that the files behind a result have not changed, with the
                              help of `files`, `folders` and `questions`
-    watching/                records which files a task uses, while it runs
-    on_threads/              notices results that must not be stored
+    watching/                records which files a task uses, and which of its requests fail
+    on_threads/              notices caught errors and side effects, on threads only
     messages                 tells the user what was found, and why not more
 
 Read `entries` first. The cache's other parts stay outside, because imports point down:

@@ -17,14 +17,14 @@ pytestmark = pytest.mark.process
 
 TIMEOUT_S = 120
 
-# The gates come from the environment by a computed name, so that they are in no key.
+# The gates are read from copies of the environment, which the cache does not see.
 TRAINING = """
 import os, signal, time
 import parallelz
 
 def train(seed):
     try:
-        if "quick".upper() not in os.environ:
+        if "quick".upper() not in os.environ.copy():
             os.write(2, b"started\\n")
             time.sleep(100)
     except KeyboardInterrupt:
@@ -48,10 +48,10 @@ print("tail")
 '''
 
 def convert(name):
-    pause = "0" if "quick".upper() in os.environ else "100"
+    pause = "0" if "quick".upper() in os.environ.copy() else "100"
     if name == "request":
         os.write(2, b"started\\n")
-        while pause != "0" and "interrupted".upper() not in os.environ:
+        while pause != "0" and "interrupted".upper() not in os.environ.copy():
             time.sleep(0.01)
         return pause
     command = [sys.executable, "-c", PROGRAM, pause]

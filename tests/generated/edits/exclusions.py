@@ -37,14 +37,6 @@ class Difference(NamedTuple):
         return self.has_changed_since(0 if self.is_hit else self.first_step)
 
 
-def computes_name_of_variable(found: Difference) -> bool:
-    return found.term.source == "computed variable"
-
-
-def takes_name_from_tuple(found: Difference) -> bool:
-    return found.term.source == "variables in a tuple"
-
-
 def uses_linecache(found: Difference) -> bool:
     return found.term.source == "linecache"
 
@@ -135,10 +127,6 @@ def _is_imported_late(home: str, step: Step) -> bool:
 
 
 RULES = {
-    computes_name_of_variable: Sentence(
-        "sweeps.md", "An environment variable changes, and your code computes its name"
-    ),
-    takes_name_from_tuple: Sentence("sweeps.md", "computes its name or takes it from a tuple"),
     uses_linecache: Sentence(
         "sweeps.md", "A file changes, and your code uses it only through `linecache`"
     ),

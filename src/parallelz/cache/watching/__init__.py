@@ -1,4 +1,6 @@
-"""Records the files and the code that a cached task uses, on engines and on threads.
+"""Records what a cached task uses, in worker processes and on threads.
 
-Read `observing` first. `file_events` sees what a task opens, and `loaded_code` what it imports.
+Read `observing` first, and then `worker_observer`. `file_events` sees what a task opens,
+`loaded_code` what it imports, and `variable_events` what it reads of the environment.
+`failed_requests` and `leaked_secrets` find results that must not be stored.
 """

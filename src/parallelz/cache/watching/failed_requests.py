@@ -13,6 +13,7 @@ import functools
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
+from types import FrameType
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -27,15 +28,20 @@ __tracebackhide__ = is_parallelz_error
 
 _OUTAGES = frozenset([408, 429, *range(500, 600)])
 _REFUSALS = frozenset([400, 401, 402, 403])  # other statuses, such as 404 and 409, are answers
+_CLIENTS = frozenset(["parallelz", "httpcore", *LIBRARIES, *sys.stdlib_module_names])
 
 Function = Callable[..., Any]
 
 
 class Requests:
-    """The failures among the requests of one task."""
+    """The failures among the requests of one task.
+
+    With `only_own`, a failure counts only if the user's code has called the client.
+    `has_any` says whether any request, also that of a library, has ended.
+    """
 
     def __init__(self, *, only_own: bool = False) -> None:
-        self.only_own = only_own  # see `_is_sent_by_user`
+        self.only_own = only_own
         self._outages: dict[str, str] = {}  # by address
         self._last = ""
         self.has_any = False
@@ -87,29 +93,29 @@ def watch_requests() -> None:
 
 @functools.cache
 def watch_urllib() -> None:
-    """Wrap `urllib`, whose errors the tasks on threads reveal by catching them."""
+    """Wrap `urllib` in a worker process. On threads, `caught_errors` sees its errors."""
+    call_after_import("urllib.request", _wrap_urllib, now=True)
 
-    def wrap() -> None:
-        opener = sys.modules["urllib.request"].OpenerDirector
-        original = opener.open
 
-        @functools.wraps(original)
-        def open_noted(self: object, fullurl: Any, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401
-            url = getattr(fullurl, "full_url", fullurl)
-            try:
-                response = original(self, fullurl, *args, **kwargs)
-            except OSError as error:
-                if status := getattr(error, "code", None):
-                    _note(lambda requests: requests.note_response(url, status))
-                elif str(url).startswith("http"):
-                    _note(lambda requests: requests.note_no_response(url))
-                raise
-            _note(lambda requests: requests.note_response(url, 200))
-            return response
+def _wrap_urllib() -> None:
+    opener = sys.modules["urllib.request"].OpenerDirector
+    original = opener.open
 
-        opener.open = open_noted
+    @functools.wraps(original)
+    def open_noted(self: object, fullurl: Any, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401
+        url = getattr(fullurl, "full_url", fullurl)
+        try:
+            response = original(self, fullurl, *args, **kwargs)
+        except OSError as error:
+            if status := getattr(error, "code", None):
+                _note(lambda requests: requests.note_response(url, status))
+            elif str(url).startswith("http"):  # a missing local file is an answer
+                _note(lambda requests: requests.note_no_response(url))
+            raise
+        _note(lambda requests: requests.note_response(url, 200))
+        return response
 
-    call_after_import("urllib.request", wrap, now=True)
+    opener.open = open_noted
 
 
 def _watch(package: str) -> None:
@@ -129,12 +135,12 @@ def _is_sent_by_user() -> bool:
     Other libraries look for updates, or fall back on their own files if there is no network.
     Their failures must not keep hours of computing out of the cache.
     """
-    frame: Any = sys._getframe(1)
+    frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         package = (name := str(frame.f_globals.get("__name__"))).partition(".")[0]
         if name == "__main__" or is_own(name):
             return True
-        if package not in {"parallelz", "httpcore", *LIBRARIES, *sys.stdlib_module_names}:
+        if package not in _CLIENTS:
             return False
         frame = frame.f_back
     return True

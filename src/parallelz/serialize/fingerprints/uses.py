@@ -389,6 +389,10 @@ def _digest(values: Iterable[object]) -> bytes:
     return digest_of([ascii([*values]).encode()])
 
 
+EMPTY_TEXT = _digest([""])
+"""The stamp of an environment variable that is set, but empty."""
+
+
 @functools.lru_cache(maxsize=16)
 def _ignored_folders(cwd: str) -> tuple[str, ...]:
     prefixes = {sys.prefix, sys.base_prefix}
