@@ -122,8 +122,8 @@ class Surroundings:
             is_pattern = _PATTERN.search(paths.with_slashes(name))
             if not (is_pattern or are_paths or self._may_exist(name)) or self.is_ignored(name):
                 continue
-            if self.status(name) is not None:
-                if self.stamp((SIZE, name)) != FOLDER:
+            if (status := self.status(name)) is not None:
+                if not stat.S_ISDIR(status.st_mode):
                     yield CONTENT, name
                 elif are_paths or not self.is_common(name):
                     yield TREE, name
