@@ -39,7 +39,7 @@ def objection_to(result: object, variables: Iterable[tuple[str, object]]) -> str
     return ""
 
 
-class _SearchingPickler(cloudpickle.Pickler):
+class _SearchingPickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Its pickles are never loaded. It is not our own pickler, which consumes iterators."""
 
     def __init__(self, file: io.BytesIO, live: LiveObjects) -> None:
