@@ -18,7 +18,7 @@ def text_of(error):
 
 
 @pytest.mark.parametrize("run", [parallelz.map, parallelz.imap])
-@pytest.mark.usefixtures("back_end")
+@pytest.mark.usefixtures("back_end", "no_time_to_finish")
 def test_an_error_says_that_other_files_may_be_incomplete(run, tmp_path):
     half = tmp_path / "half.txt"
 

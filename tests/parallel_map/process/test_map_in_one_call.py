@@ -34,8 +34,8 @@ def test_it_gives_what_a_loop_gives_with_writable_arrays(options):
     assert frames[5][0] == 5
 
 
-@pytest.mark.usefixtures("back_end")
-def test_the_first_error_ends_it_at_once():
+@pytest.mark.usefixtures("back_end", "no_time_to_finish")
+def test_an_error_ends_it_although_other_items_hang():
     def fit(name):
         time.sleep(600) if name == "slow" else int(name)
 

@@ -66,6 +66,7 @@ def test_only_a_filter_that_names_the_error_allows_the_map():
         return rng.random() < 1
 
     warnings.simplefilter("ignore")
+    warnings.simplefilter("ignore", (FutureWarning, UserWarning))
     with pytest.raises(UnsafeMap) as caught:
         parallelz.map(jitter, range(4), n=2, progress=False)
     (note,) = (each for each in caught.value.__notes__ if "filterwarnings" in each)

@@ -44,6 +44,7 @@ def at_a_prompt(monkeypatch):
     monkeypatch.setattr(kept_cluster, "is_interactive", lambda: True)
 
 
+@pytest.mark.usefixtures("no_time_to_finish")
 def test_a_script_keeps_the_cluster_of_its_second_map_with_new_engines(tmp_path):
     (folder := tmp_path / "work").mkdir()
     with contextlib.chdir(folder):
@@ -103,6 +104,7 @@ def test_an_idle_cluster_ends(monkeypatch):
     assert quiet_map(abs, [-1], context="spawn") == [1]
 
 
+@pytest.mark.usefixtures("no_time_to_finish")
 def test_maps_of_a_block_share_engines_and_survive_an_error():
     def span(_):
         began_s = time.time()
