@@ -389,6 +389,8 @@ def _description(left: object, before: set[object]) -> str | None:
         command = " ".join(words_of(process))
         if "recorder_process" in command and process.ppid() in before:
             return None  # the controller of a shared cluster starts it for the first record
+        if "chrom" in command and " --type=" in command and process.ppid() in before:
+            return None  # a shared browser starts processes for its tabs
         if process.status() != psutil.STATUS_ZOMBIE and "resource_tracker" not in command:
             return command
     return None

@@ -86,6 +86,8 @@ def site(profile_dir: Path) -> Iterator[Site]:
     [
         "overview",
         "usage",
+        "usual",
+        "running",
         "runs",
         "stream",
         "search",
@@ -132,6 +134,7 @@ def test_the_past_can_be_seen_without_a_cluster(site: Site) -> None:
 def test_tasks_are_found_by_parts_of_their_texts(site: Site) -> None:
     found = site.ask("search", text="NO FILE 499")
     assert [task["msg_id"] for task in found] == [f"{CLIENT}-499"]
+    assert site.ask("search", text=f" {CLIENT}-499 ") == found
     assert site.ask("search", text=".*") == []  # not a pattern
     assert len(site.ask("search", text="<script>")) == 200
     assert len(site.ask("search", status="failed")) == 2

@@ -94,6 +94,19 @@ def test_nothing_runs_until_all_engines_have_said_what_they_had_started():
     assert placed(cluster.returns(1)) == [(0, 1)]
 
 
+@pytest.mark.parametrize("is_in_history", [True, False])
+def test_a_running_task_keeps_its_start(is_in_history: bool):
+    cluster = Restarted(0)
+    if is_in_history:
+        cluster.do(submit(0), ME)
+    cluster.loaded()
+    cluster.do(arrive(0), engine_session(0))
+    cluster.do(EngineReturned([task(0)], [1], running_s=95.0), engine_session(0))
+    if not is_in_history:
+        cluster.do(submit(0), ME)
+    assert "running on engine 0 for 95" in why(cluster.scheduler, task(0), cluster.now_s)
+
+
 def test_what_an_engine_had_started_ends_with_its_result():
     cluster = Restarted(0)
     cluster.do(submit(0), ME)

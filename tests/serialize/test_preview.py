@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from parallelz.serialize.inputs import TaskInput
 from parallelz.serialize.payload import CHUNK, PLAIN, dump
 from parallelz.serialize.preview import LENGTH_MAX, describe_call, describe_value
 
@@ -74,6 +75,12 @@ def test_arguments_have_names() -> None:
     assert describe_call(payload.data) == [("", "1"), ("", "'a'"), ("rate", "0.5")]
     payload = dump((CHUNK, ([1, 2],), {}))
     assert describe_call(payload.data) == [("items", "[1, 2]")]
+
+
+def test_results_of_other_tasks_are_named() -> None:
+    payload = dump((PLAIN, (TaskInput(2, 1, "single"), [TaskInput(0, 2, "list")]), {}))
+    described_call = describe_call(payload.data, inputs=["a-1", "a-2", "b-7"])
+    assert described_call == [("", "<result of b-7>"), ("", "[<result of a-1, a-2>]")]
 
 
 def test_garbage_is_told() -> None:

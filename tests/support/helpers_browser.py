@@ -14,11 +14,11 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-TIMEOUT_S = 150  # JupyterLab needs some time on a busy machine
+TIMEOUT_S = 150 # JupyterLab needs some time on a busy machine
 
 CHROMIUM = ("chromium", "chromium-browser", "google-chrome")
 
@@ -79,7 +79,19 @@ class Page:
             for each in self.ask("Target.getTargets")["targetInfos"]
             if each["type"] == "page"
         )
-        attached = self.ask("Target.attachToTarget", targetId=tab["targetId"], flatten=True)
+        self._attach(tab["targetId"])
+
+    def renew(self) -> None:
+        """Replace the tab by an empty one, which has none of its settings and problems."""
+        old, self._session = self._tab, {}
+        self._attach(self.ask("Target.createTarget", url="about:blank")["targetId"])
+        self.ask("Target.closeTarget", targetId=old)
+        self.ask("Page.bringToFront")
+        self._events.clear()
+
+    def _attach(self, tab: str) -> None:
+        self._tab = tab
+        attached = self.ask("Target.attachToTarget", targetId=tab, flatten=True)
         self._session = {"sessionId": attached["sessionId"]}
         for domain in ("Page", "Runtime", "Log"):
             self.ask(f"{domain}.enable")
@@ -142,6 +154,13 @@ class Page:
         element = f"document.querySelector({selector!r})"
         self.wait_for(f"{element} && ({element}.click(), true)")
 
+    def click_at(self, x: float, y: float) -> None:
+        """Click on a point with the mouse."""
+        for kind in ("mousePressed", "mouseReleased"):
+            self.ask(
+                "Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1
+            )
+
     def press(self, key: str) -> None:
         """Press a key, such as ``"n"`` or ``"Enter"``."""
         text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
@@ -189,8 +208,13 @@ class Page:
 
 
 @contextlib.contextmanager
-def opened_page(url: str, directory: Path, *, size: str = "1280,860") -> Iterator[Page]:
-    """Open a page in a new browser, which keeps its files in this directory."""
+def opened_page(
+    url: str, directory: Path, *, size: str = "1280,860", prefix: Sequence[str] = ()
+) -> Iterator[Page]:
+    """Open a page in a new browser, which keeps its files in this directory.
+
+    `prefix` is a command that runs the browser, such as on another host.
+    """
     program = _chromium()
     assert program is not None
     options = [*CHROMIUM_OPTIONS, f"--user-data-dir={directory}", f"--window-size={size}"]
@@ -199,7 +223,16 @@ def opened_page(url: str, directory: Path, *, size: str = "1280,860") -> Iterato
     reader, commands = os.pipe()
     answers, writer = os.pipe()
     process = subprocess.Popen(
-        [sys.executable, "-c", _WITH_PIPES, str(reader), str(writer), program, *options],
+        [
+            sys.executable,
+            "-c",
+            _WITH_PIPES,
+            str(reader),
+            str(writer),
+            *prefix,
+            program,
+            *options,
+        ],
         pass_fds=[reader, writer],
         stderr=subprocess.DEVNULL,
     )

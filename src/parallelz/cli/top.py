@@ -24,7 +24,7 @@ from parallelz.cli.top_screen import ENGINE_TITLE, lines_of
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
 from parallelz.client.performance import sampling
-from parallelz.client.performance.sampling import as_dict
+from parallelz.client.performance.sampling import as_dict, end_text
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.protocol.safe_strings import span_text
@@ -74,7 +74,7 @@ class Sampler(sampling.Sampler):
             with warnings.catch_warnings(action="ignore"):
                 now = self.sample(ANSWER_TIMEOUT_S)
         except ClusterError as error:
-            raise ClusterEnded(f"the cluster has ended: {error}") from error
+            raise ClusterEnded(end_text(error)) from error
         if now is None and self._path and cluster_file.read_if_running(self._path) is None:
             raise ClusterEnded("the cluster has ended: its processes are gone")
 

@@ -49,7 +49,8 @@ def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starl
     """Return the dashboard's web application: its pages, JSON endpoints and metrics."""
     records = Records(cluster, watch)
     answers: dict[str, Callable[[Request], object]] = {
-        "overview": lambda request: _overview(watch, records),
+        "overview": lambda request: watch.state(),
+        "usual": lambda request: _usual_durations(watch, records),
         "usage": lambda request: watch.usage(),
         "runs": lambda request: [run._asdict() for run in records.runs()],
         "stream": lambda request: _stream(request, records),
@@ -65,10 +66,12 @@ def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starl
         "failed": lambda request: records.failed(
             _number(request, "run") or 0,
             request.query_params.get("group", ""),
-            _number(request, "after") or 0,
+            _number(request, "count") or FOUND_COUNT,
         ),
         "task": lambda request: records.task(request.query_params.get("id", "")),
-        "stacks": lambda request: watch.stacks(_number(request, "engine") or 0),
+        "running": lambda request: watch.running(
+            _number(request, "engine") or 0, request.query_params.get("id", "")
+        ),
         "profile": lambda request: watch.profile(_time(request, "seconds") or PROFILE_S),
         "logs": lambda request: logs.logs_of(cluster),
         "log": lambda request: logs.read_log(
@@ -126,17 +129,15 @@ def _shared(request: Request) -> Response:
     return Response("\n".join(lines), media_type="text/javascript")
 
 
-def _overview(watch: LiveState, records: Records) -> dict[str, object]:
+def _usual_durations(watch: LiveState, records: Records) -> dict[str, float]:
+    """Return how long the functions usually take whose tasks have been running for long."""
     state: dict[str, Any] = watch.state()
-    long = [each for each in state.get("engines", ()) if each["for_s"] > LONG_S]
-    if long:
-        try:
-            stream = records.stream(0)
-            stream.update()
-            state["usual_s"] = stream.usual_durations([each["function"] for each in long])
-        except ParallelzError:
-            pass  # there is no history to compare with
-    return state
+    long = [each["function"] for each in state.get("engines", ()) if each["for_s"] > LONG_S]
+    if not long:
+        return {}
+    stream = records.stream(0)
+    stream.update()
+    return stream.usual_durations(long)
 
 
 def _stream(request: Request, records: Records) -> bytes:

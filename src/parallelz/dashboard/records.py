@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import cast
@@ -30,7 +31,8 @@ from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
-from parallelz.protocol.states import FAILED, step_text
+from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.states import FAILED, WAITING, step_text
 from parallelz.serialize.preview import describe_call, describe_value
 from parallelz.store.interface import RecordedRun, StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
@@ -41,15 +43,18 @@ from parallelz.system.output.terminal_lines import as_shown
 
 FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task
+SUBMITTED = "submitted"
 FAILURES_COUNT_MAX = 20_000
-LISTED_COUNT = 500  # failed tasks in one answer
 ASKED_COUNT_MAX = 20_000  # tasks in one query to a recorder, which does nothing else then
 FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
     *("host", "error", "retries"),
 )
 SEARCHED_KEYS = ("name", "label", "error", "msg_id", "host")
-ONE_KEYS = (*(set(USUAL_KEYS) - {"outputs"}), "payload", "payload_frames", "data", "frames")
+ONE_KEYS = (
+    *(set(USUAL_KEYS) - {"outputs"}),
+    *("options", "payload", "payload_frames", "data", "frames"),
+)
 
 
 class Records:
@@ -62,7 +67,8 @@ class Records:
         self._cluster = cluster
         self._watch = watch
         self._lock = threading.Lock()
-        self._streams: dict[tuple[int, type], TaskStream] = {}  # by run and source
+        self._streams: dict[tuple[object, ...], TaskStream] = {}  # by run and source
+        self._recorded_life = ""  # see `LiveState.life`
 
     # -- where they are --------------------------------------------------------------------
 
@@ -95,14 +101,26 @@ class Records:
         all.
         """
         history = self._history()
-        of_run = None if run is None else _chosen(history.runs(), run).number
+        of_run = None if run is None else self._run(run).number
         return history.query(query, keys, order=["-submitted"], limit=limit, run=of_run)
 
     # -- runs ------------------------------------------------------------------------------
 
     def runs(self) -> list[RecordedRun]:
         """Return each recorded life of the cluster, from start to stop, the latest first."""
+        if (life := self._watch.life()) not in ("", self._recorded_life):
+            self._catch_up()  # the file may still lack a run that has just begun
+            self._recorded_life = life
         return self._history().runs()
+
+    def _run(self, number: int) -> RecordedRun:
+        """Return the run with this number; 0 means the latest."""
+        for run in self.runs():
+            if number in (0, run.number):
+                return run
+        raise StoreError(
+            f"the history has no run {number}" if number else "the history is empty"
+        )
 
     def stream(self, number: int) -> TaskStream:
         """Return a reader of the tasks that end in one life of the cluster.
@@ -113,9 +131,11 @@ class Records:
         `number` selects that life; 0 means the latest.
         """
         history = self._history()
-        run = _chosen(history.runs(), number)
-        # A stream must stop opening the file when a cluster on another host starts writing it.
-        key = run.number, type(history)
+        run = self._run(number)
+        # A stream must stop opening the file when a cluster on another host starts writing it,
+        # and must not outlive its connection.
+        source = None if isinstance(history, SqliteReader) else self._connection()
+        key = run.number, run.started_s, source
         with self._lock:
             if key not in self._streams:
                 ended = (
@@ -140,9 +160,12 @@ class Records:
         seconds, which saves time when there are many. So do nothing while the cluster is busy.
         """
         if self._watch.is_calm():
-            # Without a history, or while that fails, there is nothing to hasten.
-            with contextlib.suppress(ParallelzError):
-                ask_recorder(self._connection(), "status", {"task_ids": []})
+            self._catch_up()
+
+    def _catch_up(self) -> None:
+        # Without a history, or while that fails, there is nothing to wait for.
+        with contextlib.suppress(ParallelzError):
+            ask_recorder(self._connection(), "status", {"task_ids": []})
 
     # -- finding ---------------------------------------------------------------------------
 
@@ -161,12 +184,13 @@ class Records:
             Return at most this many.
         """
         query: dict[str, object] = {}
-        if text:
+        if text := text.strip():
             query["$or"] = [
                 {key: {"$regex": f"(?i){re.escape(text)}"}} for key in SEARCHED_KEYS
             ]
         if status != "all":
             query["status"] = {"$ne": PENDING} if status == ENDED else status
+        self.hasten()
         return self._find(query, FOUND_KEYS, count, run)
 
     def failures(self, run: int) -> list[Failure]:
@@ -176,18 +200,19 @@ class Records:
         """
         return group(self._failed(run))
 
-    def failed(self, run: int, key: str, after: int) -> dict[str, object]:
-        """Return the size of one group of failures, and a page of its tasks from `after` on.
+    def failed(self, run: int, key: str, count: int) -> dict[str, object]:
+        """Return the size of one group of failures, and its first `count` tasks.
 
         `key` names the group, and `run` selects one life of the cluster; 0 means the latest.
         """
         records = members(self._failed(run), key)
-        listed = records[after : after + LISTED_COUNT]
+        listed = records[:count]
         places = places_in_maps(listed, self._history().query)
         tasks = [{**record, "place": places.get(record["msg_id"])} for record in listed]
         return {"count": len(records), "tasks": tasks}
 
     def _failed(self, run: int) -> list[Record]:
+        self.hasten()
         return self._find({"status": FAILED}, KEYS, FAILURES_COUNT_MAX, run)
 
     def past_run(
@@ -207,8 +232,7 @@ class Records:
             query["completed"] = {"$gte": from_s}
         if to_s is not None:
             query["started"] = {"$lte": to_s}
-        history = self._history()
-        changes = history.engine_changes(_chosen(history.runs(), run).number)
+        changes = self._history().engine_changes(self._run(run).number)
         found = self._find(query, PAST_KEYS, TASKS_KEPT_MAX + 1, run)
         latest = run_of(found[:TASKS_KEPT_MAX], changes)
         return latest._replace(is_truncated=len(found) > TASKS_KEPT_MAX)
@@ -230,6 +254,9 @@ class Records:
             (told,) = cast("list[Story]", story(connection, [task_id]))
             steps = [step.line for step in told]
             cause = cast("str", why(connection, task_id))
+        if record is not None and steps and _begins_late(steps[0]) and record["submitted"]:
+            ago_s = max(time.time() - record["submitted"], steps[0].ago_s)
+            steps.insert(0, StoryLine(ago_s, "", SUBMITTED, "", None))
         lines = [{**msgspec.to_builtins(step), "text": step_text(step)} for step in steps]
         more = {"story": lines, "why": cause}
         if record is not None:
@@ -252,16 +279,9 @@ class Records:
         return next(iter(self._find({"msg_id": task_id}, ONE_KEYS, 1)), None)
 
 
-def _chosen(runs: Sequence[RecordedRun], number: int) -> RecordedRun:
-    """Return the run that a page has asked for by its number; 0 means the latest.
-
-    `runs` has those in the history, the latest first. Raise `StoreError` if there is no such
-    run.
-    """
-    for run in runs:
-        if number in (0, run.number):
-            return run
-    raise StoreError(f"the history has no run {number}" if number else "the history is empty")
+def _begins_late(first: StoryLine) -> bool:
+    """Return whether a story omits a wait, because the controller records only its end."""
+    return first.start == WAITING and first.cause != SUBMITTED
 
 
 def _legible(record: Record) -> dict[str, object]:
@@ -270,9 +290,12 @@ def _legible(record: Record) -> dict[str, object]:
     The pickles are not loaded for that, because loading one could run code.
     """
     shown = {key: value for key, value in record.items() if key not in LARGE_KEYS}
+    options = record["options"]
+    inputs = msgspec.msgpack.decode(options, type=TaskOptions).inputs if options else []
+    shown["inputs"] = inputs
     data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
     if data or frames:
-        shown["arguments"] = describe_call(data, frames)
+        shown["arguments"] = describe_call(data, frames, inputs)
     data, frames = record["data"] or b"", frames_in(record["frames"])
     if record["status"] == "ok" and (data or frames):
         shown["result"] = describe_value(data, frames)

@@ -241,6 +241,7 @@ class Stacks(msgspec.Struct, frozen=True):
     stacks: list[Stack]
     span_s: float = 0.0  # how long it was sampled
     remark: str = ""  # why the supervisor took the stack, and what is odd about the process
+    printed: tuple[str, str] | None = None  # stdout and stderr of `AskStacks.output_of` so far
 
 
 def content_of(reply: Reply, buffers: Sequence[Buffer]) -> bytes | memoryview:

@@ -16,6 +16,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from parallelz.serialize.inputs import take
 from parallelz.serialize.payload import ACTOR, CHUNK, JOINT, PLAIN, SEEDED, pickle_in
 from parallelz.serialize.writable_arrays import WRITABLE
 
@@ -74,8 +75,11 @@ class Thing:
 
 
 class _Reader(pickle.Unpickler):
-    def __init__(self, file: io.BytesIO, buffers: Iterable[memoryview]) -> None:
+    def __init__(
+        self, file: io.BytesIO, buffers: Iterable[memoryview], inputs: Sequence[str]
+    ) -> None:
         super().__init__(file, buffers=buffers)
+        self._inputs = inputs
         self._things: dict[tuple[str, str], type] = {}
 
     def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401 - as in pickle
@@ -83,9 +87,18 @@ class _Reader(pickle.Unpickler):
         if plain is not None:
             return plain
         key = (module, name)
+        if key == (take.__module__, take.__name__):
+            return self._input
         if key not in self._things:
             self._things[key] = type("Thing", (Thing,), {"name": name})
         return self._things[key]
+
+    def _input(self, first: int, count: int, _: object) -> Thing:
+        thing, task_ids = Thing(), self._inputs[first : first + count]
+        named = ", ".join(task_ids[:ITEMS_COUNT_MAX]) or "another task"
+        more = f" and {count - ITEMS_COUNT_MAX:,} more" if count > ITEMS_COUNT_MAX else ""
+        thing.name = f"result of {named}{more}"
+        return thing
 
     def persistent_load(self, pid: object) -> Thing:
         return Thing(pid)
@@ -101,13 +114,15 @@ def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
     return trouble or _clipped(_text(value, DEPTH_MAX), LENGTH_MAX)
 
 
-def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, str]]:
+def describe_call(
+    data: bytes, frames: Sequence[bytes] = (), inputs: Sequence[str] = ()
+) -> list[tuple[str, str]]:
     """Return the names and descriptions of a task's arguments.
 
     The name of a positional argument is "". An argument of a map with several items per task is
-    the list of its items.
+    the list of its items. `inputs` are the ids of the tasks whose results are arguments.
     """
-    value, trouble = _read(data, frames)
+    value, trouble = _read(data, frames, inputs)
     match value:
         case (int(kind), (*call, _), _) if kind == JOINT:
             value = call
@@ -145,10 +160,12 @@ def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
             return None
 
 
-def _read(data: bytes, frames: Sequence[bytes]) -> tuple[object, str]:
+def _read(
+    data: bytes, frames: Sequence[bytes], inputs: Sequence[str] = ()
+) -> tuple[object, str]:
     try:
         pickled, buffers = pickle_in(data, frames)
-        return _Reader(io.BytesIO(pickled), buffers).load(), ""
+        return _Reader(io.BytesIO(pickled), buffers, inputs).load(), ""
     except (
         *(pickle.UnpicklingError, struct.error, EOFError, RecursionError, MemoryError),
         *(ValueError, TypeError, AttributeError, LookupError, ArithmeticError),

@@ -135,6 +135,11 @@ def test_picture_is_transparent_where_nothing_ran(run: PastRun) -> None:
 def test_findings_name_the_cause() -> None:
     tail = run_of([record(0, 0.1, 1.0), record(1, 0.1, 9.0, engine=1)])
     assert "In the last 8.0 s, half of the engines" in " ".join(findings(tail))
+    assert "divide them" in " ".join(findings(tail))
+    late = run_of([record(0, 0.1, 1.0), record(1, 9.0, 9.001, engine=1)])
+    assert [*findings(late)] == [
+        "In the last 8.0 s, half of the engines had nothing left to do."
+    ]
     short = run_of([record(n, n, n + 0.001) for n in range(10)])
     assert "The tasks are short: 1 ms on average" in " ".join(findings(short))
     failed = run_of([record(0, 0.1, 5.0, status="error")])

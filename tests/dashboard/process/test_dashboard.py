@@ -244,7 +244,7 @@ def test_the_reason_for_the_end_of_a_cluster_stays(
         with Cluster(n=1, profile_dir=tmp_path, store="none"):
             assert watch.connection() is not None
         reason = answer_when(bool, lambda name: watch.state()[name], "absence")
-        assert reason.startswith("the cluster has ended: ")
+        assert reason.startswith("the cluster has ended: it was ")
         assert watch.state()["absence"] == reason
 
 

@@ -7,17 +7,15 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
-from helpers_browser import TIMEOUT_S, Page, obstacle, opened_page
+from helpers_browser import TIMEOUT_S, Page
+from helpers_dashboard import running_dashboard
 from helpers_history import write_history
 from helpers_idle_engines import idle_engines
 
@@ -27,31 +25,13 @@ from parallelz.protocol.answers import HostLoad
 pytestmark = pytest.mark.service
 
 
-@pytest.fixture
-def page(tmp_path: Path) -> Iterator[Page]:
-    """Return an empty page of a new browser, and check at the end that it had no errors."""
-    if reason := obstacle():
-        if os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
-            pytest.fail(reason)
-        pytest.skip(reason)
-    with opened_page("about:blank", tmp_path) as opened:
-        opened.resize(1400, 900)
-        yield opened
-        assert opened.problems() == []
-
-
 @pytest.fixture(scope="module")
 def past(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Return the address of a dashboard with 100,000 tasks of 200 engines."""
     directory = tmp_path_factory.mktemp("past")
     write_history(directory, task_count=100_000, engine_count=200)
-    command = [sys.executable, "-m", "parallelz.cli.ipclusterz", "dashboard", "--no-browser"]
-    command += ["--port", "0", f"--profile-dir={directory}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        yield re.findall(r"http\S+", process.stdout.readline())[0]
-        process.terminate()
+    with running_dashboard(f"--profile-dir={directory}") as (_, url):
+        yield url
 
 
 @pytest.fixture(scope="module")
@@ -289,9 +269,13 @@ def test_logs_can_be_read(page: Page, live: tuple[Client, str]) -> None:
 
 
 def test_a_wrong_token_is_told(page: Page, past: str) -> None:
-    page.go(past[:-3])
-    page.wait_for_text("the token in the address is wrong")
+    page.go(f"{past[:-3]}&page=logs")
+    page.wait_for_text("token in the address is wrong")
+    assert "no logs" not in page.text()
     page.go(past.partition("#")[0])
     page.wait_for_text("no valid token")
+    page.go(past)  # which only changes the part after the #
+    page.wait_for_text("Look at past tasks")
+    assert "token" not in page.text()
     # Only now, because the first page kept asking.
     assert {"403" in problem for problem in page.problems()} == {True}

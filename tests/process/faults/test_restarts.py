@@ -15,6 +15,7 @@ from pathlib import Path
 import numpy
 import psutil
 import pytest
+from helpers_controllers import wait_for
 from helpers_processes import processes_of
 from helpers_variants import extended
 
@@ -57,6 +58,26 @@ def wait_until_back(cluster: Cluster) -> None:
     """Wait until engines have come back to the controller that was started again."""
     with cluster.connect_client_sync(timeout=TIMEOUT_S) as other:
         other.wait_for_engines(2, timeout=TIMEOUT_S)
+
+
+def test_a_task_keeps_its_running_time_when_the_controller_is_killed(tmp_path: Path) -> None:
+    def run_for_long() -> None:
+        print("it has begun")
+        time.sleep(600)
+
+    cluster = Cluster(1, profile_dir=tmp_path)
+    with cluster as rc:
+        result = rc.load_balanced_view().apply_async(run_for_long)
+        wait_for(lambda: bool(result.stdout))
+        seen_s = time.monotonic()
+        kill_controller(cluster)
+        with cluster.connect_client_sync(timeout=TIMEOUT_S) as other:
+            wait_for(lambda: "has been running" in other.why(result.msg_ids[0]))
+        since_s = time.monotonic() - seen_s
+        rc.cancel(result)
+        assert result.exception() is not None
+        (record,) = rc.db_query({"name": "run_for_long"}, ["started", "completed"])
+    assert (record["completed"] - record["started"]).total_seconds() > since_s
 
 
 def test_engines_keep_their_ids_and_names_when_the_controller_is_killed(

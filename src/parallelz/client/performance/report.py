@@ -55,6 +55,7 @@ vertical-align:top}th{color:var(--soft);font-weight:500}td{font-variant-numeric:
 td.text{white-space:pre-wrap;overflow-wrap:anywhere;min-width:18rem}"""
 SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to run
 BUSY_MIN = 0.7  # with less, the engines are not the bottleneck
+LAST_MIN_S = 0.1  # dividing a shorter task gains nothing
 TAIL_MIN = 0.2  # of the whole time, in which most engines had nothing left to do
 SENDING_MIN = 0.2  # of the running time
 
@@ -330,10 +331,14 @@ def findings(run: PastRun) -> Iterator[str]:
     free_s, last = _tail(run)
     if run.end_s - free_s > TAIL_MIN * span_s:
         advice = "Divide it" if last.needs else "Submit such tasks first, or divide them"
+        blame = (
+            f" The last task, {last.label or last.function} ({last.id}), ran for"
+            f" {span_text(last.ran_s)}. {advice}."
+        )
+        is_to_blame = last.ran_s > max(LAST_MIN_S, (run.end_s - free_s) / 2)
         yield (
             f"In the last {span_text(run.end_s - free_s)}, half of the engines had nothing left"
-            f" to do. The last task, {last.label or last.function} ({last.id}), ran for"
-            f" {span_text(last.ran_s)}. {advice}."
+            f" to do.{blame if is_to_blame else ''}"
         )
     sending_s = sum(
         task.arrived_s - task.submitted_s + task.received_s - task.completed_s

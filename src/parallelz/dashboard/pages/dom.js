@@ -16,3 +16,42 @@ export function h(tag, attributes = {}, ...children) {
 export function notice(text) {
   return h("p", { class: "notice" }, text);
 }
+
+export const isAtEnd = (element) => element.scrollTop + element.clientHeight > element.scrollHeight - 30;
+
+// Give an element these children, but keep the nodes that it has and change only what differs.
+// So the focus, the selected text and the scroll position survive an update. Nodes are matched by
+// tag and `data-key`. They keep their listeners.
+export function show(parent, ...children) {
+  const focused = document.activeElement;
+  patch(parent, h("div", {}, children));
+  if (focused !== document.activeElement && parent.contains(focused)) focused.focus({ preventScroll: true });
+}
+
+function patch(old, fresh) {
+  const keyOf = (node) => `${node.nodeName} ${node.dataset?.key ?? ""}`;
+  const unused = new Map();
+  for (const node of old.childNodes) unused.get(keyOf(node))?.push(node) ?? unused.set(keyOf(node), [node]);
+  const nodes = [...fresh.childNodes].map((node) => {
+    const kept = unused.get(keyOf(node))?.shift();
+    if (kept instanceof Text) patchText(kept, node.data);
+    else if (kept) patchElement(kept, node);
+    return kept ?? node;
+  });
+  for (const node of [...unused.values()].flat()) node.remove();
+  nodes.forEach((node, place) => node === old.childNodes[place] || old.insertBefore(node, old.childNodes[place] ?? null));
+}
+
+function patchElement(old, fresh) {
+  for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  patch(old, fresh);
+}
+
+function patchText(node, text) {
+  const { data } = node;
+  if (data === text) return;
+  let same = 0;
+  while (same < data.length && data[same] === text[same]) same++;
+  node.replaceData(same, data.length - same, text.slice(same));
+}

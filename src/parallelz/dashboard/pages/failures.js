@@ -1,32 +1,25 @@
 // Failed tasks by cause.
 
-import { h, notice } from "./dom.js";
+import { h, show } from "./dom.js";
 import { ago, count, counted, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
 
-const PERIOD_MS = 5000; // reading all failures of a long run takes a while
-
 export class Page {
-  constructor(main, place) {
-    this.run = place.get("run");
+  period = 3000; // reading all failures of a long run takes a while
+
+  constructor(main) {
     this.list = h("ol", { class: "failures" });
     this.sum = h("p", { class: "bar" }, "Reading the history…");
     main.append(this.sum, this.list);
-    this.due = 0;
   }
 
-  async update() {
-    if (Date.now() < this.due || this.list.contains(document.activeElement)) return;
-    const [failures, runs] = await Promise.all([ask("failures", { run: this.run }), ask("runs")]);
-    this.due = Date.now() + PERIOD_MS;
+  async update(_, run) {
+    const failures = await ask("failures", { run: run.number });
     const total = failures.reduce((sum, failure) => sum + failure.count, 0);
-    const run = this.run ? runs.find((each) => each.number === Number(this.run)) : runs[0];
-    const where = run ? `in the run of ${time(run.started_s)}` : "in the history";
-    this.sum.textContent = failures.length
-      ? `${counted(total, "task")} failed ${where}, for ${counted(failures.length, "cause")}`
-      : "";
-    this.list.replaceChildren(...(failures.length ? failures.map(item) : [notice(`No task has failed ${where}.`)]));
+    const where = `in the run of ${time(run.started_s)}`;
+    show(this.sum, total ? `${counted(total, "task")} failed ${where}, for ${counted(failures.length, "cause")}` : `No task has failed ${where}.`);
+    show(this.list, failures.map(item));
   }
 }
 
@@ -34,7 +27,7 @@ function item(failure) {
   const [latest] = failure.task_ids;
   return h(
     "li",
-    {},
+    { "data-key": failure.key },
     h("b", { class: "number" }, count(failure.count)),
     h(
       "div",

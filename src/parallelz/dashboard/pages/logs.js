@@ -1,6 +1,6 @@
 // The logs of all processes, which go on while one reads.
 
-import { h, notice } from "./dom.js";
+import { h, isAtEnd, notice, show } from "./dom.js";
 import { ago, size, time } from "./format.js";
 import { link, note } from "./place.js";
 import { ask } from "./server.js";
@@ -21,6 +21,7 @@ export class Page {
     this.text = h("pre", { tabindex: "0", "aria-label": "Log" });
     this.empty = notice("There are no logs on this host.");
     this.columns = h("div", { class: "columns" }, this.list, h("div", { class: "log" }, h("div", { class: "bar" }, this.filter), this.text));
+    this.empty.hidden = this.columns.hidden = true;
     main.append(this.empty, this.columns);
     this.lines = "";
     this.end = null;
@@ -50,21 +51,18 @@ export class Page {
   }
 
   showList(logs) {
-    const key = JSON.stringify([this.name, logs.map((log) => [log.name, log.engine_id])]);
-    if (key === this.shown) return;
-    this.shown = key;
     const items = logs.map((log, place) =>
       h(
         "a",
-        { href: link("logs", { log: log.name }), "aria-current": log.name === this.name ? "true" : null, title: `${log.name}: ${size(log.nbytes)}, changed ${ago(log.changed_s)}` },
+        { "data-key": log.name, href: link("logs", { log: log.name }), "aria-current": log.name === this.name ? "true" : null, title: `${log.name}: ${size(log.nbytes)}, changed ${ago(log.changed_s)}` },
         titleOf(log, logs[place - 1]),
       ),
     );
-    this.list.replaceChildren(...items);
+    show(this.list, items);
   }
 
   show() {
-    const isAtEnd = this.text.scrollTop + this.text.clientHeight > this.text.scrollHeight - 30;
+    const follows = isAtEnd(this.text);
     const wanted = this.filter.value.toLowerCase();
     const lines = this.lines.split("\n").filter((line) => line.toLowerCase().includes(wanted));
     const parts = [];
@@ -76,7 +74,7 @@ export class Page {
         plain = [];
       } else plain.push(line);
     }
-    this.text.replaceChildren(...parts, plain.join("\n"));
-    if (isAtEnd) this.text.scrollTop = this.text.scrollHeight;
+    show(this.text, parts, plain.join("\n"));
+    if (follows) this.text.scrollTop = this.text.scrollHeight;
   }
 }

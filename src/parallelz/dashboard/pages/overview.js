@@ -1,16 +1,16 @@
 // The first page: how far the work is, how well the engines are used, what waits, and why.
 
-import { h } from "./dom.js";
+import { h, show } from "./dom.js";
 import { count, counted, rate, size, span } from "./format.js";
 import { link } from "./place.js";
 import { ProgressList } from "./progress.js";
 import { Recent } from "./recent.js";
 import { Refused, ask } from "./server.js";
 import { zoomFlames } from "./shared.js";
-import { showState } from "./state.js";
 import { Table } from "./table.js";
 
 const LONGER = 3; // how many times as long as usual is worth a remark
+const LONG_S = 5; // shorter tasks are not
 const NEAR_LIMIT = 0.8; // of an engine's memory limit
 const REMARKS_MAX = 4;
 const WATCH = "Where do tasks spend their time?";
@@ -120,6 +120,7 @@ export class Page {
     this.data = h("section", { class: "hosts" }, h("h2", {}, "Data on hosts"), this.hosts.element);
     this.panels.hidden = this.all.hidden = this.data.hidden = true;
     main.append(h("section", { class: "head" }, this.figures, this.remarks), this.panels, this.all, this.data);
+    this.usual_s = {};
     this.failedCount = 0;
     this.failuresDue = 0;
   }
@@ -128,17 +129,15 @@ export class Page {
     this.recent.close();
   }
 
-  async update() {
-    const seen = await ask("overview");
-    showState(seen);
+  async update(seen) {
     const isThere = Boolean(seen.engines);
     for (const part of [this.figures, this.panels, this.all]) part.hidden = !isThere;
     this.data.hidden = !seen.hosts?.some((host) => host.held_bytes || host.arriving_bytes || host.sent_bytes || host.received_bytes);
     if (!isThere) {
-      this.tell([h("li", {}, `${capital(seen.absence || "waiting for the controller")}. `, past())]);
+      this.tell([h("li", {}, seen.absence ? "Nothing is running. " : "Waiting for the controller. ", past())]);
       return;
     }
-    const engines = seen.engines.map((engine) => withMore(engine, seen.usual_s ?? {}));
+    const engines = seen.engines.map((engine) => withMore(engine, this.usual_s));
     this.recent.assignColours(seen);
     this.showFigures(seen);
     this.tell(remarksOn(seen, engines));
@@ -156,6 +155,7 @@ export class Page {
     try {
       await this.recent.readHistory();
       await this.showFailures(seen.counts.failed);
+      if (seen.engines.some((engine) => engine.for_s > LONG_S)) this.usual_s = await ask("usual").catch(withoutHistory({}));
       this.readingError = null;
     } catch (error) {
       this.readingError = error;
@@ -177,21 +177,18 @@ export class Page {
   async showFailures(failedCount) {
     if (failedCount === this.failedCount || Date.now() < this.failuresDue) return;
     const begin = Date.now();
-    const groups = await ask("failures").catch((error) => {
-      if (error instanceof Refused) return []; // there is no history
-      throw error;
-    });
+    const groups = await ask("failures").catch(withoutHistory([]));
     const pause = Math.max(FAILURES_PERIOD_MS, PAUSE_PER_READ * (Date.now() - begin));
     this.failuresDue = Date.now() + Math.min(pause, FAILURES_PERIOD_MAX_MS);
     // The history may lag behind the controller.
     if (groups.reduce((sum, group) => sum + group.count, 0) >= failedCount) this.failedCount = failedCount;
     const items = groups.slice(0, FAILURES_MAX).map((group) => [
       group.count,
-      h("a", { href: link("group", { group: group.key, run: null }) }, `${group.error} in ${group.function}`),
+      h("a", { href: link("group", { group: group.key }), "data-key": group.key }, `${group.error} in ${group.function}`),
       h("span", { class: "error", title: group.cause }, group.cause),
     ]);
     const more = groups.length - items.length;
-    if (more) items.push([null, h("a", { href: link("failures", { run: null }) }, `and ${counted(more, "other cause")}`)]);
+    if (more) items.push([null, h("a", { href: link("failures") }, `and ${counted(more, "other cause")}`)]);
     this.failures.show(items);
   }
 
@@ -216,7 +213,7 @@ export class Page {
   }
 
   showFigures({ counts, engines, tasks_per_s }) {
-    const failed = h("a", { class: "state failed", href: link("failures", { run: null }) }, count(counts.failed));
+    const failed = h("a", { class: "state failed", href: link("failures") }, count(counts.failed));
     const figures = [
       ["Engines busy", `${count(counts.running)} of ${count(engines.length)}`],
       ["Queued", count(counts.queued)],
@@ -226,15 +223,11 @@ export class Page {
       counts.aborted && ["Aborted", count(counts.aborted)],
       ["Tasks/s", rate(tasks_per_s) || "–"],
     ].filter(Boolean);
-    if (this.figures.contains(document.activeElement)) return; // somebody is about to follow a link
-    this.figures.replaceChildren(
-      ...figures.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
-    );
+    show(this.figures, figures.map(([name, value]) => h("div", { "data-key": name }, h("dt", {}, name), h("dd", {}, value))));
   }
 
   tell(remarks) {
-    if (this.remarks.contains(document.activeElement)) return;
-    this.remarks.replaceChildren(...remarks);
+    show(this.remarks, remarks);
     this.remarks.hidden = !remarks.length;
   }
 }
@@ -249,10 +242,14 @@ class Counted {
   // Each item is the number, followed by the parts of the text.
   show(items) {
     this.element.hidden = !items.length;
-    if (this.list.contains(document.activeElement)) return;
-    this.list.replaceChildren(...items.map(([number, ...parts]) => h("li", {}, h("span", {}, number == null ? "" : count(number)), h("p", {}, parts))));
+    show(this.list, items.map(([number, ...parts]) => h("li", { "data-key": parts[0].dataset?.key }, h("span", {}, number == null ? "" : count(number)), h("p", {}, parts))));
   }
 }
+
+const withoutHistory = (answer) => (error) => {
+  if (error instanceof Refused) return answer;
+  throw error;
+};
 
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
@@ -260,7 +257,7 @@ const past = () => h("a", { href: link("stream") }, "Look at past tasks");
 
 function withMore(engine, usual_s) {
   const usual = usual_s[engine.function];
-  const isLong = usual != null && engine.for_s > Math.max(LONGER * usual, 5);
+  const isLong = usual != null && engine.for_s > Math.max(LONGER * usual, LONG_S);
   return { ...engine, usual, isLong };
 }
 
@@ -283,7 +280,7 @@ function remarksOn(seen, engines) {
     found.push(
       h(
         "li",
-        {},
+        { "data-key": engine.task_id },
         h("a", { href: link("task", { id: engine.task_id }) }, engine.function),
         ` has been running on engine ${engine.engine_id} for ${span(engine.for_s)}; it usually takes ${span(engine.usual)}.`,
       ),

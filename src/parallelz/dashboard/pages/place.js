@@ -17,8 +17,13 @@ export function link(page, parameters = {}) {
 export function note(parameters) {
   const here = read();
   change(here, parameters);
-  history.replaceState(null, "", `#${here}`);
+  history.replaceState(history.state, "", `#${here}`);
 }
+
+// Keep how the present page looks, for when the user comes back to it.
+export const remember = (view) => history.replaceState(view, "");
+
+export const remembered = () => history.state;
 
 function change(place, parameters) {
   for (const [name, value] of Object.entries(parameters)) {

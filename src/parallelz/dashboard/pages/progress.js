@@ -1,7 +1,7 @@
 // A progress bar for each function, and below it one for each of its maps.
 
 import { colourOf } from "./colours.js";
-import { h, notice } from "./dom.js";
+import { h, notice, show } from "./dom.js";
 import { count, span } from "./format.js";
 
 const IDLE_MAPS_MAX = 4; // of each function: maps that are queued, and as many that have finished
@@ -31,7 +31,7 @@ export class ProgressList {
     });
     if (functions.length > FUNCTIONS_MAX) items.push(h("li", { class: "quiet" }, "and more functions"));
     this.empty.hidden = items.length > 0;
-    this.list.replaceChildren(...items);
+    show(this.list, items);
   }
 }
 
@@ -49,7 +49,7 @@ function item(each, isPart) {
   return h(
     "li",
     { class: isPart ? "part" : null, style: `--function: ${colourOf(each.function)}` },
-    h("b", { title: each.label || each.function }, name),
+    h("b", {}, name),
     h("span", { class: "quiet" }, `${count(each.done)} of ${count(each.total)} done`, counts),
     h("span", { class: each.left_s == null ? "quiet" : null }, timeOf(each)),
     bar,

@@ -27,6 +27,12 @@ export class SaveMenu {
     this.element.addEventListener("focusout", (event) => {
       if (event.relatedTarget && !this.element.contains(event.relatedTarget)) this.element.open = false;
     });
+    this.dismiss = (event) => (this.element.open &&= this.element.contains(event.target));
+    addEventListener("pointerdown", this.dismiss);
+  }
+
+  remove() {
+    removeEventListener("pointerdown", this.dismiss);
   }
 
   close() {

@@ -8,8 +8,8 @@ import { Table } from "./table.js";
 
 const STEP = 200; // how many more tasks are shown at a time
 const STATUSES = [
-  ["ended", "finished"],
   ["all", "all"],
+  ["ended", "finished"],
   ["done", "done"],
   ["failed", "failed"],
   ["aborted", "aborted"],
@@ -17,7 +17,7 @@ const STATUSES = [
 ];
 const COLUMNS = [
   { title: "Function", text: (t) => t.name || "?", link: (t) => link("task", { id: t.msg_id }), class: "name" },
-  { title: "Label", text: (t) => t.label, class: "name" },
+  { title: "Label", text: (t) => t.label, class: "label" },
   { title: "Submitted", text: (t) => time(t.submitted), isNumber: true },
   { title: "Ran", text: (t) => (t.completed && t.started ? span(t.completed - t.started) : ""), isNumber: true },
   { title: "Engine", text: (t) => t.engine_id, hint: (t) => t.host ?? "", isNumber: true },
@@ -26,10 +26,13 @@ const COLUMNS = [
 ];
 
 export class Page {
-  constructor(main, place) {
+  period = 3000;
+
+  constructor(main, place, { refresh }) {
+    this.refresh = refresh;
     this.text = h("input", { type: "search", name: "text", value: place.get("text") ?? "", placeholder: "name, label, error, id or host", "aria-label": "Text to find" });
     this.status = h("select", { name: "status", "aria-label": "How the tasks ended" }, STATUSES.map(([value, title]) => h("option", { value }, title)));
-    this.status.value = stateOf(place.get("status") ?? "ended");
+    this.status.value = stateOf(place.get("status") ?? "all");
     this.form = h("form", { class: "bar", role: "search" }, this.text, this.status, h("button", {}, "Search"));
     this.form.addEventListener("submit", (event) => {
       event.preventDefault();
@@ -38,28 +41,36 @@ export class Page {
     this.status.addEventListener("change", () => this.search());
     this.table = new Table("Tasks", COLUMNS, (task) => task.msg_id);
     this.none = notice("No task matches.");
-    this.more = h("button", { type: "button", onclick: () => this.search(this.found.length + STEP) }, "Older ones");
-    this.none.hidden = this.more.hidden = true;
-    main.append(this.form, this.none, this.table.element, this.more);
+    this.more = h("button", { type: "button", onclick: () => this.showMore() }, "Older ones");
+    main.append(this.form, this.none, this.table.element, h("div", {}, this.more));
     this.text.focus();
+    this.begin();
   }
 
-  async update() {
-    if (!this.found) await this.search();
+  begin() {
+    this.asked = { text: this.text.value, status: this.status.value, count: STEP };
+    this.none.hidden = this.more.hidden = this.table.element.hidden = true;
+    this.form.setAttribute("aria-busy", "true");
+  }
+
+  search() {
+    note({ text: this.text.value, status: this.status.value });
+    this.begin();
+    this.refresh();
   }
 
   // All are asked for again, because a thousand tasks may have the same time of submission.
-  async search(count = STEP) {
-    note({ text: this.text.value, status: this.status.value });
-    this.form.setAttribute("aria-busy", "true");
-    try {
-      this.found = await ask("search", { text: this.text.value, status: this.status.value, count });
-      this.table.update(this.found);
-      this.none.hidden = this.found.length > 0;
-      this.table.element.hidden = !this.found.length;
-      this.more.hidden = this.found.length < count;
-    } finally {
-      this.form.removeAttribute("aria-busy");
-    }
+  showMore() {
+    this.asked.count += STEP;
+    this.refresh();
+  }
+
+  async update() {
+    const found = await ask("search", this.asked);
+    this.form.removeAttribute("aria-busy");
+    this.none.hidden = found.length > 0;
+    this.table.element.hidden = !found.length;
+    this.table.update(found);
+    this.more.hidden = found.length < this.asked.count;
   }
 }

@@ -2,22 +2,19 @@
 
 import { Chart, isBehind, runningOf } from "./chart.js";
 import { assignColours, colourOf, scheme } from "./colours.js";
-import { h, notice } from "./dom.js";
-import { count, counted, span, time } from "./format.js";
-import { link, note } from "./place.js";
+import { h, notice, show } from "./dom.js";
+import { count, counted, span } from "./format.js";
+import { link, remember, remembered } from "./place.js";
 import { SaveMenu } from "./save.js";
-import { ask, askBytes } from "./server.js";
-import { showState } from "./state.js";
+import { askBytes } from "./server.js";
 import { Table } from "./table.js";
 import { TASKS_MAX, Tasks } from "./tasks.js";
 
 const SETTLE_MS = 150;
-const RUNS_PERIOD_MS = 10000;
 
 export class Page {
-  constructor(main, place) {
-    this.run = place.get("run");
-    this.runs = h("select", { "aria-label": "Run of the cluster", onchange: () => this.open() });
+  constructor(main, _, { run }) {
+    this.run = run;
     this.modes = [
       ["all", "Everything"],
       ["follow", "Follow"],
@@ -34,7 +31,7 @@ export class Page {
     this.table = new Table("Functions", columns(this), (row) => row.name, { sort: "Time", isDescending: true });
     this.empty = notice("");
     main.append(
-      h("div", { class: "bar" }, this.runs, this.modes, zooms, this.saving.element, this.range),
+      h("div", { class: "bar" }, this.modes, zooms, this.saving.element, this.range),
       this.empty,
       (this.place = h("div")),
       this.told,
@@ -60,39 +57,27 @@ export class Page {
     this.place.replaceChildren(this.chart.element);
     this.empty.textContent = "Reading the history…"; // takes a while for a long run
     this.empty.hidden = false;
+    this.isDrawn = false;
   }
 
   close() {
     clearTimeout(this.settling);
     this.chart.close();
+    this.saving.remove();
     scheme.removeEventListener("change", this.recolour);
   }
 
-  open() {
-    this.run = this.runs.value;
-    note({ run: this.run });
-    this.begin();
-    return this.update();
-  }
-
-  async update() {
+  async update(seen, run) {
     const { tasks } = this;
-    if (Date.now() > (this.runsDue ?? 0)) {
-      this.knownRuns = await ask("runs").catch(() => []);
-      this.runsDue = Date.now() + RUNS_PERIOD_MS;
-    }
-    const runs = this.knownRuns;
-    const seen = await ask("overview");
-    showState(seen);
-    this.showRuns(runs, seen);
-    const isLatest = !runs.length || !this.run || Number(this.run) === runs[0].number;
-    const answer = isLatest || !tasks.next ? await askBytes("stream", { run: this.run, after: tasks.next }) : null;
-    if (tasks !== this.tasks) return; // the user has chosen another run
+    const { isLive } = run;
+    const answer = run.isLatest || !this.isComplete ? await askBytes("stream", { run: run.number, after: tasks.next }) : null;
     if (answer && !(tasks.add(answer) && tasks.count < TASKS_MAX)) {
       this.begin();
-      return this.update();
+      return this.update(seen, run);
     }
-    const isLive = isLatest && Boolean(seen.engines);
+    this.isComplete = !run.isLatest;
+    if (!this.isDrawn) this.restoreView();
+    this.isDrawn = true;
     this.chart.running = isLive ? runningOf(seen) : [];
     this.chart.isBehind = isLive && isBehind(tasks, seen);
     this.modes[1].hidden = !isLive;
@@ -103,19 +88,6 @@ export class Page {
     this.empty.hidden = !isEmpty;
     this.place.hidden = this.table.element.hidden = isEmpty;
     this.settle();
-  }
-
-  showRuns(runs, seen) {
-    const titles = runs.map((run, place) => {
-      const state = place ? "" : seen.engines ? " (now)" : " (the last)";
-      return [String(run.number), `Run of ${time(run.started_s)}${state}`];
-    });
-    const key = JSON.stringify(titles);
-    this.runs.hidden = !runs.length;
-    if (key === this.shownRuns) return;
-    this.shownRuns = key;
-    this.runs.replaceChildren(...titles.map(([value, title]) => h("option", { value }, title)));
-    this.runs.value = this.run ?? titles[0]?.[0] ?? "";
   }
 
   assignColours() {
@@ -175,23 +147,39 @@ export class Page {
       row.median = row.rans.length ? Float32Array.from(row.rans).sort()[row.rans.length >> 1] : null;
     }
     const left = tasks.isTruncated ? "; the run has more tasks than this page can show" : "";
-    this.range.textContent = `${counted(total, "task")} in ${span(to - from)}, engines busy ${Math.round(100 * share)} % of it${left}`;
+    show(this.range, `${counted(total, "task")} in ${span(to - from)}, engines busy ${Math.round(100 * share)} % of it${left}`);
     for (const button of this.modes) button.setAttribute("aria-pressed", String(button.value === chart.mode));
+    for (const row of rows.values()) row.isOn = row.name === chart.highlighted;
     this.table.update([...rows.values()]);
+    this.rememberView();
+  }
+
+  rememberView() {
+    if (!this.isDrawn) return;
+    const { mode, from, to, highlighted, selected } = this.chart;
+    remember({ run: this.run.started_s, mode, from, to, highlighted, task: selected < 0 ? null : this.tasks.id(selected) });
+  }
+
+  restoreView() {
+    const { chart, tasks } = this;
+    const { run, task, ...view } = remembered() ?? {};
+    if (run !== this.run.started_s) return;
+    Object.assign(chart, view);
+    for (let each = 0; task && each < tasks.count; each++) if (tasks.id(each) === task) chart.selected = each;
+    if (document.activeElement === document.body) chart.canvas.focus({ preventScroll: true });
   }
 
   // Return what the whole run is, and which part of it is visible.
   shown() {
     const { from, to, highlighted } = this.chart;
-    return { run: this.run, from, to, function: highlighted };
+    return { run: this.run.number, from, to, function: highlighted };
   }
 
   highlight(name) {
     this.chart.highlighted = this.chart.highlighted === name ? null : name;
     this.chart.recolour();
     this.chart.draw();
-    this.table.rows.forEach((row) => (row.isOn = row.name === this.chart.highlighted));
-    this.table.update(this.table.rows);
+    this.summarise();
   }
 
   point(found, event) {
@@ -202,6 +190,7 @@ export class Page {
   }
 
   pick(found) {
+    this.rememberView();
     location.hash = link("task", { id: this.chart.idOf(found) });
   }
 }
@@ -214,15 +203,13 @@ const columns = (page) => [
     class: "name",
     hint: () => "show only this function, or all again",
     tone: (row) => (row.isOn ? "on" : colourOf(row.name)),
-    paint: (cell, row) => {
-      const colour = colourOf(row.name);
-      const swatch = h("i", { class: "swatch" });
-      swatch.style.background = colour;
-      cell.className = "name";
-      cell.replaceChildren(
-        h("button", { type: "button", "aria-pressed": String(Boolean(row.isOn)), onclick: () => page.highlight(row.name) }, swatch, row.name),
-      );
-    },
+    content: (row) =>
+      h(
+        "button",
+        { type: "button", "aria-pressed": String(Boolean(row.isOn)), onclick: () => page.highlight(row.name) },
+        h("i", { class: "swatch", style: `background: ${colourOf(row.name)}` }),
+        row.name,
+      ),
   },
   {
     title: "Tasks",

@@ -2,11 +2,11 @@
 // touched, so a thousand engines can be updated every second.
 //
 // A column has a `title`, and functions of a row: `text`; and perhaps `value` to sort by (then its
-// title is a button), `link` to an address, `tone` for a class, `hint`, and `share`
-// for a bar in the cell. `isNumber` aligns it, and
+// title is a button), `link` to an address, `tone` for a class, `hint`, `share` for a bar in
+// the cell, and `content` to show instead of the text. `isNumber` aligns it, and
 // `isOptional` hides it while it is empty.
 
-import { h } from "./dom.js";
+import { h, show } from "./dom.js";
 
 const MANY = 100; // rows; fewer are always up to date
 const MARGIN = 20;
@@ -60,18 +60,21 @@ export class Table {
     const isVisible = this.visible();
     const hidden = this.columns.map((each) => Boolean(each.isOptional) && !rows.some(each.text));
     this.heads.forEach((head, place) => (head.hidden = hidden[place]));
+    // Remove first, so that the other rows need not move.
+    const keys = new Set(rows.map(this.keyOf));
+    for (const [key, line] of before) if (!keys.has(key)) line.element.remove();
+    const focused = document.activeElement;
     this.lines = new Map();
     sorted.forEach((row, place) => {
       const key = this.keyOf(row);
       const known = before.get(key);
       const line = known ?? new Line(this.columns);
-      before.delete(key);
       this.lines.set(key, line);
       if (!known || isVisible(place)) line.show(row, hidden);
       const there = this.body.children[place];
       if (there !== line.element) this.body.insertBefore(line.element, there ?? null);
     });
-    for (const line of before.values()) line.element.remove();
+    if (focused !== document.activeElement && this.body.contains(focused)) focused.focus({ preventScroll: true });
   }
 
   // Return a function that tells whether the row at a place can be seen, or nearly.
@@ -111,14 +114,11 @@ class Line {
       if (state === this.shown[place]) return;
       this.shown[place] = state;
       const cell = this.cells[place];
-      cell.replaceChildren(link && text ? h("a", { href: link }, text) : text);
+      const content = column.content?.(row) ?? (link && text ? h("a", { href: link }, text) : text);
+      show(cell, content, column.share && h("i", { class: "meter", style: `--share: ${Math.min(column.share(row), 1)}` }));
       cell.className = `${column.isNumber ? "number" : ""} ${column.class ?? ""} ${tone}`.trim();
-      cell.title = hint;
-      if (column.share) {
-        cell.classList.add("metered");
-        cell.append(h("i", { class: "meter", style: `--share: ${Math.min(column.share(row), 1)}` }));
-      }
-      column.paint?.(cell, row);
+      cell.classList.toggle("metered", Boolean(column.share));
+      cell.title = column.class === "name" ? `${text}\n${hint}`.trim() : hint; // names may be cut
     });
   }
 }

@@ -1,6 +1,6 @@
 // Everything about one task.
 
-import { h, notice } from "./dom.js";
+import { h, isAtEnd, notice, show } from "./dom.js";
 import { indexInMap, size, span, stateOf, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
@@ -16,38 +16,33 @@ export class Page {
     if (this.isOver) return;
     const task = await ask("task", { id: this.id });
     if (!task) {
-      this.body.replaceChildren(notice(`There is no task ${this.id}. Its record may have been deleted.`));
+      show(this.body, notice(`There is no task ${this.id}. Its record may have been deleted.`));
       return;
     }
     this.isOver = task.status !== "pending";
-    const shown = JSON.stringify({ ...task, why: null, story: task.story.length });
-    if (shown !== this.shown) this.body.replaceChildren(...this.parts(task));
-    this.shown = shown;
-    if (!this.now) return;
-    this.now.textContent = task.why;
-    const engine = /(?<!which) has been running on engine (\d+) for/.exec(task.why);
-    const lines = engine ? await ask("stacks", { engine: engine[1] }) : "";
-    this.lines.hidden = !lines;
-    this.lines.lastChild.textContent = lines;
+    const engine = !this.isOver && /(?<!which) has been running on engine (\d+) for/.exec(task.why);
+    // While a call holds the GIL, the engine cannot tell the output.
+    this.running = engine ? { ...this.running, stack: "", ...(await ask("running", { engine: engine[1], id: this.id })) } : {};
+    const outputs = () => [...this.body.querySelectorAll("pre.output")];
+    const scrolled = outputs().filter((pre) => !isAtEnd(pre));
+    show(this.body, this.parts({ ...task, ...this.running }));
+    for (const pre of engine ? outputs() : []) if (!scrolled.includes(pre)) pre.scrollTop = pre.scrollHeight;
   }
 
   parts(task) {
-    this.now = this.isOver ? null : h("p", { class: "text", role: "status" }, task.why);
     const how = stateOf(task.status);
-    this.lines = section("Where it is", h("pre", { tabindex: "0" }));
-    this.lines.hidden = true;
     return [
       h("h2", {}, task.name || "Task", " ", h("span", { class: `badge state ${how}` }, how)),
       h("p", { class: "id" }, task.msg_id),
-      this.now,
-      this.lines,
+      !this.isOver && h("p", { class: "text", role: "status" }, task.why),
+      text("Where it is", task.stack),
       this.error(task),
       this.times(task),
       facts(task),
       this.inputs(task),
       text("Result", task.result),
-      text("Output", task.stdout),
-      text("Errors and warnings that it printed", task.stderr),
+      text("Output", task.stdout, "output"),
+      text("Errors and warnings that it printed", task.stderr, "output"),
       story(task),
     ].filter(Boolean);
   }
@@ -85,16 +80,22 @@ export class Page {
     if (!given.length) {
       return task.payload_bytes > 1e6 ? text("Arguments", `${size(task.payload_bytes)}, too large for the history`) : null;
     }
-    const rows = given.map(([name, value]) => h("li", {}, name ? h("b", {}, `${name} = `) : null, h("code", {}, value)));
+    const rows = given.map(([name, value]) => h("li", {}, name ? h("b", {}, `${name} = `) : null, h("code", {}, withLinks(value, task.inputs ?? []))));
     return section("Arguments", h("ul", { class: "arguments" }, rows));
   }
 }
 
-const section = (title, ...parts) => h("section", {}, h("h3", {}, title), parts);
+const section = (title, ...parts) => h("section", { "data-key": title }, h("h3", {}, title), parts);
 
-const text = (title, content) => (content ? section(title, h("pre", { tabindex: "0" }, content)) : null);
+const text = (title, content, kind) => (content ? section(title, h("pre", { tabindex: "0", class: kind }, content)) : null);
 
 const others = (ids) => ids.slice(0, 20).map((id) => [h("a", { href: link("task", { id }) }, id), " "]);
+
+// Return the parts of a text, in which these ids of tasks are links.
+function withLinks(content, ids) {
+  const known = new Set(ids);
+  return content.split(/(\w+-\d+)/).map((part) => (known.has(part) ? h("a", { href: link("task", { id: part }) }, part) : part));
+}
 
 function facts(task) {
   const rows = [

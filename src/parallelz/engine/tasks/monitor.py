@@ -213,6 +213,11 @@ class TaskMonitor:
             self._short_count = -math.inf
             self.attend()
 
+    @property
+    def running_s(self) -> float:
+        """For how long the running task has been running."""
+        return clock() - self._began_s
+
     def adopt(self) -> None:
         """Treat the existing subprocesses and the current directory as the engine's own.
 
