@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-TIMEOUT_S = 150 # JupyterLab needs some time on a busy machine
+TIMEOUT_S = 150  # JupyterLab needs some time on a busy machine
 
 CHROMIUM = ("chromium", "chromium-browser", "google-chrome")
 
