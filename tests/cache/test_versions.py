@@ -78,7 +78,7 @@ def test_only_code_may_differ_in_an_edit(before, now, is_wanted):
 
 def test_the_word_for_an_edit_depends_on_both_ends():
     pairs = [(1, 2), (2, 1), (1, 3), (3, 2)]
-    assert len({word_for(version(a), version(b)) for a, b in pairs}) == len(pairs)
+    assert len({word_for(bytes([a]), bytes([b])) for a, b in pairs}) == len(pairs)
 
 
 def test_an_entry_says_what_has_changed_and_is_deleted_alone(cache):

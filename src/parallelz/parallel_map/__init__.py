@@ -11,5 +11,6 @@ program, and any other runs on a `cluster`. The entry of each back end is
 
 After an error or Ctrl-C, `map_errors` adds the item or its stack to the exception, and
 `finished` attaches the finished results. `checking` and `comparing` implement ``check=``.
-`slow_maps` says why a map is slower than its work.
+`stored` implements ``compute=False`` and ``accept=``. `slow_maps` says why a map is slower than
+its work.
 """

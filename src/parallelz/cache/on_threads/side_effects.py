@@ -51,7 +51,7 @@ class SideEffects:
 
     def share(self, values: Mapping[int, object]) -> None:
         """Compare these parts of many items, given by id, with the function instead."""
-        self._shared_digest = self.digest_of(tuple(values.values()))
+        self._shared_digest = self._digest_of(tuple(values.values()), {})
         self._shared = values
 
     def digest_of(self, row: tuple[object, ...]) -> bytes | None:
