@@ -71,7 +71,7 @@ class ExitCleanup:
                 logger.exception("! an exit handler of a task has raised an error")
         for file in reversed(
             _files_of_tasks(variables)
-        ):  # a wrapper before the file that it wraps
+        ):  # wrappers before their files
             close_if_appending(file)
 
 
