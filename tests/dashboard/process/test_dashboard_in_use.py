@@ -114,7 +114,7 @@ def test_pages_follow_a_restart_and_say_when_they_are_old(page: Page, tmp_path: 
             assert "does not answer" in page.text()
             assert "no logs" not in page.text()
     page.go("about:blank")
-    assert all("net::ERR_" in problem for problem in page.problems())
+    assert all("Failed to load resource" in problem for problem in page.problems())
 
 
 def check_choice_of_runs(page: Page) -> None:
