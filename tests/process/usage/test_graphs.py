@@ -100,3 +100,19 @@ def test_functions_with_conditions_run_where_those_hold(lv: LoadBalancedView) ->
 
     assert lv.apply_sync(report) == '[7, "b"]'
     assert lv.map_sync(depend(abs, 1)(abs), [-1, -2]) == [1, 2]
+
+
+@pytest.mark.parametrize("chunksize", [1, 2])
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_failed_input_fails_only_its_own_items_of_the_next_map(lv, chunksize, has_ended):
+    def read(number):
+        if number == 2:
+            raise OSError("broken file")
+        return number
+
+    first = lv.map_async(read, range(6), chunksize=chunksize)
+    if has_ended:
+        first.wait()
+    results = lv.map_async(str, first).get(return_exceptions=True)
+    assert all(isinstance(results.pop(2), OSError) for _ in range(chunksize))
+    assert results == [*("013" if chunksize == 1 else "01"), "4", "5"]
