@@ -201,6 +201,33 @@ def test_a_full_disk_gives_one_warning(lv, tmp_path, monkeypatch):
     with pytest.warns(PerformanceWarning, match="round are not being cached: No space") as told:
         assert list(lv.imap(round, range(20), cache=tmp_path)) == [*range(20)]
     assert len(told) == 1
+    assert f"({tmp_path})" in str(told[0].message)
+
+
+def test_a_result_that_cannot_be_loaded_keeps_no_other_out_of_the_cache(lv, tmp_path):
+    source = """
+        class Refusal(Exception):
+            def __init__(self, code, reason):  # pickle passes only one argument
+                super().__init__(reason)
+        def look_up(number):
+            return Refusal(404, "unknown") if number % 20 == 10 else number
+    """
+    look_up = program(source)["look_up"]
+    with pytest.warns(PerformanceWarning, match="not being cached"):
+        lv.map_sync(look_up, range(100), cache=tmp_path, return_exceptions=True)
+    assert [each.result_count for each in Cache(tmp_path).list()] == [95]
+
+
+@pytest.mark.parametrize("context", [None, "threads"])
+def test_clearing_a_lambda_spares_the_other_lambdas(lv, tmp_path, context):
+    run = partial(parallelz.map, context=context, n=1) if context else lv.map_sync
+    first, second = program("pair = lambda x: x + 1, lambda x: x + 2")["pair"]
+    run(first, range(1), cache=tmp_path)
+    run(second, range(2), cache=tmp_path)
+    Cache(tmp_path).clear(first)
+    assert [each.result_count for each in Cache(tmp_path).list()] == [2]
+    Cache(tmp_path).clear("<lambda>")
+    assert Cache(tmp_path).list() == []
 
 
 def test_names_that_only_engines_know_are_refused(own_client, tmp_path):
