@@ -6,14 +6,10 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from parallelz.client.maps.spare_items import spare_count
+from parallelz.client.maps.spare_items import UNFINISHED_PER_WORKER, WAITING_BYTES_MAX, WAITING_PER_WORKER_MAX, spare_count
 from parallelz.client.results.held import buffer_bytes
 from parallelz.client.results.task_group import TaskRef
 from parallelz.serialize.lazy_input.passive import are_in_memory
-
-BYTES_MAX = 64 * 1024 * 1024
-TASKS_PER_ENGINE_MAX = 1000
-UNFINISHED_PER_ENGINE = 2  # one runs, and the next is on its way
 
 
 class Backlog:
@@ -85,12 +81,12 @@ class Backlog:
         """
         engine_count = self._engine_count  # because any thread may ask
         is_full = (
-            self._nbytes >= BYTES_MAX or len(self._sizes) >= TASKS_PER_ENGINE_MAX * engine_count
+            self._nbytes >= WAITING_BYTES_MAX or len(self._sizes) >= WAITING_PER_WORKER_MAX * engine_count
         )
         if is_full or (self._has_failed and self._ends_at_error):
             return False
         unfinished = sum(each.is_pending(place) for each, place in self._unmeasured.values())
-        return unfinished < UNFINISHED_PER_ENGINE * engine_count
+        return unfinished < UNFINISHED_PER_WORKER * engine_count
 
     def spare_count(self, read_count: int) -> int:
         """Return how many more items may be read early, after `read_count` have been read."""

@@ -16,7 +16,8 @@ from functools import cache, partial
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar, cast
 
-from parallelz.client.maps.imap import OUTSTANDING_PER_ENGINE, Feed, Group
+from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
+from parallelz.client.maps.imap import Feed, Group
 from parallelz.client.results.outcomes import Failed
 from parallelz.client.results.output.display import KINDS
 from parallelz.client.results.output.reader import OutputReader
@@ -473,14 +474,14 @@ class PoolIterator(Iterator[T]):
     # -- the thread that reads the input -----------------------------------------------------
 
     def _read_input(self, feed: Feed, engine_count: int) -> None:
-        ahead = OUTSTANDING_PER_ENGINE
+        ahead = AHEAD_PER_WORKER
         try:
             while not self._end:
                 room = ahead * engine_count - self._unfinished_count
                 if room <= 0:
                     is_quick = self._wait_for(ahead * engine_count // 2) < AHEAD_S
                     ahead = ahead * 2 if is_quick else ahead // 2
-                    ahead = min(max(ahead, OUTSTANDING_PER_ENGINE), AHEAD_PER_ENGINE_MAX)
+                    ahead = min(max(ahead, AHEAD_PER_WORKER), AHEAD_PER_ENGINE_MAX)
                 elif (group := feed.submit_next(room)) is None:
                     break
                 elif isinstance(group, Failed):

@@ -12,6 +12,8 @@ LOST_S_MAX = 3.0
 The real loss is higher, because the first copy and the freeing of copies are not measured.
 """
 
+BUSY_SHARE = 0.8  # a program that pickles for less of its time may still keep its workers busy
+
 
 class CopyTime:
     """Adds up the time that one process spends on copying a map's data for each task.
