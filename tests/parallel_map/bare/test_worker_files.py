@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from parallelz.parallel_map.bare.output import WorkerStream
 from parallelz.parallel_map.bare.records import ITEM, RecordReader, RecordWriter, Staging
 from parallelz.system.memory.memory_files import appender_of, new_memory_file
+from parallelz.system.output.pipes import new_pipe_memory
 
 pytestmark = pytest.mark.linux(reason="only Linux has bare forks")
 
@@ -49,7 +50,7 @@ def test_records_arrive_once_however_the_file_grows(results, step):
 @given(st.integers(1, 60))
 def test_output_is_split_by_task_wherever_a_read_ends(step):
     written = "één\ntwo\x1e\x1f7\x1e\0three\n\x1e\x1f12\x1e\0four".encode()
-    stream, texts = WorkerStream("stdout"), []
+    stream, texts = WorkerStream("stdout", new_pipe_memory()), []
     with contextlib.closing(stream.pipe):
         for start in range(0, len(written), step):
             os.write(stream.pipe.writer.fd, written[start : start + step])

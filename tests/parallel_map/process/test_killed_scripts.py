@@ -125,7 +125,7 @@ NOTES_SIGNALS = """
 import errno, fcntl, os, signal, sys, time
 from pathlib import Path
 import parallelz
-from parallelz.parallel_map.bare.processes import Guard
+from parallelz.parallel_map.bare.standby import Standby
 
 case = sys.argv[1]
 is_guarded = Path("guarded")
@@ -139,7 +139,7 @@ def fork_helper():
         wait_for("signals")  # so it lets go of the script's pipes while the task saves
         os._exit(0)
 
-def start_guard(*args, start=Guard.start):
+def start_guard(*args, start=Standby.start):
     if case == "early helper":
         fork_helper()
     start(*args)
@@ -166,7 +166,7 @@ def work(number):
     Path("ready").touch()
     time.sleep(120)
 
-Guard.start = start_guard
+Standby.start = start_guard
 if case == "sandbox":
     fcntl.fcntl = without_setsig
 parallelz.map(work, range(2), n=1, return_exceptions=True, progress=False)

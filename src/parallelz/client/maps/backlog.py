@@ -6,7 +6,12 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from parallelz.client.maps.spare_items import UNFINISHED_PER_WORKER, WAITING_BYTES_MAX, WAITING_PER_WORKER_MAX, spare_count
+from parallelz.client.maps.spare_items import (
+    UNFINISHED_PER_WORKER,
+    WAITING_BYTES_MAX,
+    WAITING_PER_WORKER_MAX,
+    spare_count,
+)
 from parallelz.client.results.held import buffer_bytes
 from parallelz.client.results.task_group import TaskRef
 from parallelz.serialize.lazy_input.passive import are_in_memory
@@ -81,7 +86,8 @@ class Backlog:
         """
         engine_count = self._engine_count  # because any thread may ask
         is_full = (
-            self._nbytes >= WAITING_BYTES_MAX or len(self._sizes) >= WAITING_PER_WORKER_MAX * engine_count
+            self._nbytes >= WAITING_BYTES_MAX
+            or len(self._sizes) >= WAITING_PER_WORKER_MAX * engine_count
         )
         if is_full or (self._has_failed and self._ends_at_error):
             return False

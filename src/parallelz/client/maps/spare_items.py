@@ -13,9 +13,9 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.client.maps.arguments import length_of
 from parallelz.serialize.lazy_input.growing import parts_of
+from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.system.files.lines_ahead import count_lines_ahead
 
 AHEAD_PER_WORKER = 4  # tasks: one is running, the others are on their way

@@ -16,8 +16,8 @@ from functools import cache, partial
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar, cast
 
-from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
 from parallelz.client.maps.imap import Feed, Group
+from parallelz.client.maps.spare_items import AHEAD_PER_WORKER
 from parallelz.client.results.outcomes import Failed
 from parallelz.client.results.output.display import KINDS
 from parallelz.client.results.output.reader import OutputReader
