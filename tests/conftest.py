@@ -29,7 +29,6 @@ from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
 from parallelz.engine.preloading import choice
-from parallelz.parallel_map.bare import choice as bare_choice
 from parallelz.parallel_map.bare.choice import SWITCH_VARIABLE
 from parallelz.serialize.modules import program_settings
 from parallelz.system.imports import hook, snapshots
@@ -120,13 +119,11 @@ def no_gc_callback_of_hypothesis() -> None:
 def no_libraries_of_other_tests() -> Iterator[None]:
     """Keep the libraries that earlier tests have imported from changing how a map runs.
 
-    Otherwise each cluster of this process would preload all of them, and after an import of
-    polars, maps with `return_exceptions` would no longer run on bare forks. Which tests come
-    earlier in a process differs from run to run.
+    Otherwise each cluster of this process would preload all of them. Which tests come earlier
+    in a process differs from run to run.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(choice, "LIBRARIES", ())
-        patch.setattr(bare_choice, "_THREADED_LIBRARIES", ())
         yield
 
 
