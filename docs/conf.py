@@ -45,7 +45,7 @@ ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "numpy", "ra
 # Type variables, and what users know as views and clients.
 UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
 # Every user reads these, so each has one plain signature. Their docstrings give the types.
-MAPS = (parallelz.map, parallelz.imap, parallelz.using)
+MAPS = (parallelz.map, parallelz.imap, parallelz.sweep, parallelz.using)
 # How a docstring names a guide, so that readers of `help()` can find it, too.
 GUIDE = re.compile(r"docs/([\w/]+\.md(?:#[\w-]+)?)")
 

@@ -28,6 +28,7 @@ from helpers_manual import activate_environment, job_template
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 from helpers_warnings import wait_until_warned
 
+import parallelz
 from parallelz import Client, Cluster, ClusterError, ClusterWarning, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
@@ -378,6 +379,17 @@ def test_a_script_draws_the_same_on_two_nodes_and_needs_no_job_once_cached(
     monkeypatch.setenv("PARALLELZ_MAP_OPTIONS", json.dumps(options))
     assert numbers_and_nodes() == (numbers, ["localhost", "second"])
     assert numbers_and_nodes() == (numbers, [])
+
+
+def test_a_sweep_in_jobs_gives_the_rows_of_threads_and_can_be_looked_at(tmp_path: Path) -> None:
+    def draw(rate: float, rep: int) -> float:
+        return rate + parallelz.rng().random()
+
+    pytest.importorskip("numpy")
+    grid = {"rate": [0.5, 0.1], "rep": range(2)}
+    sweep = partial(parallelz.sweep, draw, grid, seed=1, n=1, progress=False)
+    in_jobs = partial(sweep, cache=tmp_path, cluster_options={"engines": "slurm"})
+    assert in_jobs() == sweep(context="threads") == in_jobs(compute=False)
 
 
 IMPATIENT = (

@@ -118,6 +118,9 @@ def know_results(lv: LoadBalancedView) -> None:
     except parallelz.RemoteError as stopped:
         assert_type(stopped.results, dict[int, Any])
     assert_type(parallelz.map(fetch, ["a"], chunksize=100), list[bytes])
+    assert_type(parallelz.map(add, [1], cache=True, compute=False), dict[int, int])
+    assert_type(parallelz.sweep(add, {"a": range(3), "b": [0.5]}, seed=1), list[dict[str, Any]])
+    assert_type(parallelz.sweep(add, [{"a": 1}], compute=False), list[dict[str, Any]])
     assert_type(parallelz.map(add, [1], return_exceptions=True), list[Any])
     assert_type(lv.map_sync(add, [1], progress=True), list[int])
     assert_type(lv.map_async(add, [1]).get(), list[int])
