@@ -5,7 +5,7 @@ A call option is the right to buy a share at a fixed price, the *strike*. The va
 its mean price. The example estimates both by simulating many possible courses of the share. It
 also computes how accurate each estimate is, its standard error.
 
-The points of the grid do not depend on each other, so `parallelz.map` computes them. With
+The points of the grid do not depend on each other, so `parallelz.sweep` computes them. With
 ``seed``, each point has its own random numbers, which are the same on any number of engines.
 
 For European calls there is an exact formula, that of Black and Scholes. The example checks that
@@ -78,66 +78,65 @@ def main(argv: Sequence[str] | None = None) -> None:
     strikes = np.linspace(*STRIKES, args.strikes)
     volatilities = np.linspace(*VOLATILITIES, args.volatilities)
     market = Market(SPOT, RATE, YEARS, DAYS)
-    grid = [(float(k), float(v)) for v in volatilities for k in strikes]
+    grid = {"volatility": volatilities, "strike": strikes}
     price_at = partial(price, market, args.paths)
 
     with common.placed(args):
         started_s = time.perf_counter()
-        estimates = parallelz.map(
+        rows = parallelz.sweep(
             price_at, grid, seed=args.seed, n=args.engines, progress=sys.stderr.isatty()
         )
         parallel_s = time.perf_counter() - started_s
 
     started_s = time.perf_counter()
-    for point in grid[:3]:
-        price_at(point)
-    serial_s = (time.perf_counter() - started_s) / 3 * len(grid)
+    for row in rows[:3]:
+        price_at(row["strike"], row["volatility"])
+    serial_s = (time.perf_counter() - started_s) / 3 * len(rows)
 
-    exact = [black_scholes(market, *point) for point in grid]
-    off = [
-        (each.european - right) / each.european_error
-        for each, right in zip(estimates, exact, strict=True)
-    ]
+    for row in rows:
+        row["exact"] = black_scholes(market, row["strike"], row["volatility"])
+        row["off"] = (row["european"] - row["exact"]) / row["european_error"]
+    off = [row["off"] for row in rows]
     worst = max(map(abs, off))
     common.check(f"a price is off by {worst:.1f} standard errors", worst < ERRORS_MAX)
 
+    estimates = [[row[name] for name in Estimate._fields] for row in rows]
     shape = (len(volatilities), len(strikes))
     common.save(
         draw(strikes, volatilities, np.reshape(estimates, (*shape, 4)), np.reshape(off, shape)),
         args.output,
         "option_prices.png",
     )
-    middle = len(volatilities) // 2 * len(strikes)
-    row = range(middle, middle + len(strikes))
+    middle = volatilities[len(volatilities) // 2]
     common.print_table(
         ("strike", "Black-Scholes", "European", "error", "off", "Asian", "error"),
         [
             (
-                f"{grid[n][0]:.1f}",
-                f"{exact[n]:.3f}",
-                f"{estimates[n].european:.3f}",
-                f"{estimates[n].european_error:.3f}",
-                f"{off[n]:+.2f}",
-                f"{estimates[n].asian:.3f}",
-                f"{estimates[n].asian_error:.3f}",
+                f"{row['strike']:.1f}",
+                f"{row['exact']:.3f}",
+                f"{row['european']:.3f}",
+                f"{row['european_error']:.3f}",
+                f"{row['off']:+.2f}",
+                f"{row['asian']:.3f}",
+                f"{row['asian_error']:.3f}",
             )
-            for n in row
+            for row in rows
+            if row["volatility"] == middle
         ],
     )
-    print(f"\nThe table is for a volatility of {grid[middle][1]:.2f}.")
+    print(f"\nThe table is for a volatility of {middle:.2f}.")
     print(
-        f"Of all {len(grid)} European prices, the worst is off by {worst:.2f} standard errors."
+        f"Of all {len(rows)} European prices, the worst is off by {worst:.2f} standard errors."
     )
     print(
-        f"The map took {parallel_s:.2f} s. One process would take about"
+        f"The sweep took {parallel_s:.2f} s. One process would take about"
         f" {serial_s:.2f} s, {serial_s / parallel_s:.2f} times as long."
     )
 
 
-def price(market: Market, path_count: int, point: tuple[float, float]) -> Estimate:
+def price(market: Market, path_count: int, strike: float, volatility: float) -> Estimate:
     """Return the price of a European call, its standard error, and both for an Asian call."""
     spot, rate, years, day_count = market
-    strike, volatility = point
     random = parallelz.rng()
     day = years / day_count
     drift = (rate - volatility**2 / 2) * day

@@ -23,7 +23,10 @@ COMMAND = (
     "2",
 )
 TIMEOUT_S = 120.0
-FOUND = "Found 39 of 40 results of sample_error in the cache\n"
+FOUND = (
+    "Found 39 of 40 results of sample_error in the cache\n"
+    "Found 40 of 60 results of sample_error in the cache\n"
+)
 
 
 @pytest.mark.slow
@@ -40,7 +43,7 @@ def test_the_demo_reports_and_leaves_a_picture_and_a_database(
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, FOUND)
-    assert done.stdout.count("   check  ") == 5
+    assert done.stdout.count("   check  ") == 6
     assert len(done.stdout.splitlines()) <= 35
     assert {path.name for path in tmp_path.iterdir()} == {"imports.png", "history.sqlite"}
     assert (tmp_path / "imports.png").read_bytes().startswith(b"\x89PNG")
@@ -83,7 +86,7 @@ def test_a_sweep_in_which_no_worker_dies_fails_its_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(demo, "SAMPLE_SIZES", [1])
-    with pytest.raises(demo.DemoError, match="only that item was lost"):
+    with pytest.raises(demo.DemoError, match="only that cell was lost"):
         demo.resume_sweep(1, [FileCounts("a.py", 0, 0, 7, (), is_parsed=True)], tmp_path)
 
 

@@ -132,8 +132,8 @@ def test_the_price_of_a_simulation_depends_on_its_seed_only(
 ) -> None:
     market = option_prices.Market(spot=100, rate=0.05, years=1, days=20)
     monkeypatch.setattr("parallelz.rng", lambda: np.random.default_rng(1))
-    first = option_prices.price(market, 1500, (100, 0.2))
-    assert option_prices.price(market, 1500, (100, 0.2)) == first
+    first = option_prices.price(market, 1500, 100, 0.2)
+    assert option_prices.price(market, 1500, 100, 0.2) == first
     european, error, asian, _ = first
     assert european == pytest.approx(10.4506, abs=5 * error)
     assert asian < european

@@ -16,6 +16,7 @@ import shutil
 import sqlite3
 import sys
 import time
+import warnings
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
@@ -23,6 +24,7 @@ from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from tqdm import tqdm
 
@@ -36,21 +38,24 @@ from parallelz.cli.demo_work import (
     library_files,
     library_root,
     sample_error,
+    trap_of,
 )
 from parallelz.client.client import Client
 from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.cluster import Cluster
-from parallelz.errors import EngineError, ParallelzError
+from parallelz.errors import ParallelzError
 from parallelz.settings import MAP_OPTIONS_VARIABLE
 from parallelz.system.processes.own_process import quoted_for_user
 
 OUTPUT_DIR = "parallelz-demo"
 PROFILE = "profile"  # of our own, in a temporary directory
 NEEDED = ("numpy", "networkx", "matplotlib")
-SAMPLE_SIZES = range(10, 410, 10)
-FATAL_ITEM = 25
+SAMPLE_SIZES = range(20, 420, 20)
+FATAL_CELL = {"size": 260, "rep": 1}
 COUNTED = ("definitions", "names", "lines")
+
+Row = dict[str, Any]
 
 
 class DemoError(ParallelzError):
@@ -146,35 +151,53 @@ def map_files(n: int, root: Path, files: Sequence[str]) -> list[FileCounts]:
 
 
 def resume_sweep(n: int, counts: Sequence[FileCounts], own_dir: Path) -> None:
-    """Run the demo's second step, which shows that a cached map survives a killed worker.
+    """Run the demo's second step: a cached sweep survives a killed worker, and then grows.
 
-    One item of a seeded map on `n` workers kills its worker. A second run must compute only
-    that item, and give the same numbers as a single worker. The map draws samples from the
-    files' lengths in `counts`. Its cache is in the temporary directory `own_dir`.
+    One cell of a seeded sweep on `n` workers kills its worker. Each later run must compute only
+    what is missing, and give the same numbers as a single worker. The sweep draws samples from
+    the files' lengths in `counts`. Its cache is in the temporary directory `own_dir`.
     """
     _title("2. Sweep: how well do random samples of the files estimate their mean length?")
-    _code("parallelz.map(sample_error, sizes, seed=1, cache=True, return_exceptions=True)")
-    (trap := own_dir / "trap").touch()
-    traps = [trap if index == FATAL_ITEM else None for index in range(len(SAMPLE_SIZES))]
-    work = partial(sample_error, [each.lines for each in counts])
-    sweep = partial(parallelz.map, work, SAMPLE_SIZES, traps, seed=1, progress=False)
-    cache = own_dir / "cache"
+    _code('parallelz.sweep(sample_error, {"size": sizes, "rep": range(2)}, seed=1, cache=True)')
+    traps = str(own_dir / "trap")
+    trap_of(traps, **FATAL_CELL).touch()
+    work = partial(sample_error, [each.lines for each in counts], traps)
+    sweep = partial(parallelz.sweep, work, seed=1, progress=False)
+    grid, cache = {"size": SAMPLE_SIZES, "rep": range(2)}, own_dir / "cache"
 
-    first = sweep(n=n, cache=cache, return_exceptions=True)
-    lost = [index for index, each in enumerate(first) if isinstance(each, EngineError)]
-    _say("first run", f"a worker was killed in item {FATAL_ITEM} of {len(first)}")
-    _check("only that item was lost", lost == [FATAL_ITEM])
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "1 of .* cells failed")  # the report says so
+        first = sweep(grid, n=n, cache=cache, return_exceptions=True)
+    lost = [_cell_of(row) for row in first if row["exception"]]
+    _say("first run", f"a worker was killed in one of {len(first)} cells")
+    _check("only that cell was lost", lost == [FATAL_CELL])
 
-    second = sweep(n=n, cache=cache)
-    computed = [index for index, each in enumerate(second) if each != first[index]]
-    _say("second run", f"{len(second) - len(computed)} results came from the cache")
-    _check("only the lost item was computed", computed == lost)
+    second = sweep(grid, n=n, cache=cache)
+    _check("a second run computes only that cell", _computed(second, first) == lost)
 
-    errors = [each.lines for each in second]
-    alone = [each.lines for each in sweep(n=1)]
-    ends = (f"{errors[end]:.1f} lines with {SAMPLE_SIZES[end]} files" for end in (0, -1))
+    grid["rep"] = range(3)
+    third = sweep(grid, n=n, cache=cache)
+    new = [_cell_of(row) for row in third if row["rep"] == 2]
+    _check(
+        f"one more replicate costs only its {len(new)} cells", _computed(third, second) == new
+    )
+
+    ends = (
+        f"{row['lines']:.1f} lines with {row['size']} files" for row in (third[0], third[-1])
+    )
     _say("typical error", ", ".join(ends))
+    errors, alone = ([row["lines"] for row in rows] for rows in (third, sweep(grid, n=1)))
     _check("one worker without the cache gives exactly the same numbers", alone == errors)
+
+
+def _cell_of(row: Row) -> Row:
+    return {"size": row["size"], "rep": row["rep"]}
+
+
+def _computed(rows: Sequence[Row], earlier: Sequence[Row]) -> list[Row]:
+    """Return the cells of those `rows` that have not come from the cache."""
+    stamps = {row["stamp"] for row in earlier}
+    return [_cell_of(row) for row in rows if row["stamp"] not in stamps]
 
 
 def run_graph(
