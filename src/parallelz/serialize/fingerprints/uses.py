@@ -54,6 +54,7 @@ _GUESSES_MAX = 100  # then it is quicker to list the directory
 _TAIL_BYTES = 256
 _NAME_LENGTH_MAX = 1024
 _STAMP = struct.Struct("<QQqq")
+_UNTIL = re.compile(rb"until (\d+) (.*)", re.DOTALL)
 _OF_PACKAGE = re.compile(r"/\.(?:cache|config)/([^/]*)")
 _WILDCARD = re.compile(r"[*?\[]")
 _PATTERN = re.compile(r"[*?].*\.\w|\.\w*[*?]|\w.*/.*[*?]")
@@ -247,7 +248,20 @@ class Surroundings:
             return self._tail(name, int(stamp.partition(b" ")[0])) == stamp
         if role == CONTENT and (now := self._read(name, state)) is not None:
             return bool((stamp and now[0] == stamp) or (digest and now[1] == digest))
+        if role == TREE and (until := _UNTIL.fullmatch(stamp)):
+            # An edit gives a file a later time, so it drops out, and the stamps differ.
+            old = [k for k, time_ns in self._times_in(name).items() if time_ns <= int(until[1])]
+            if _digest((each, self.stamp((CONTENT, each))) for each in old) == until[2]:
+                return True
         return self.stamp(use) == stamp or bool(digest and self.state(use)[1] == digest)
+
+    def last_change_ns(self, use: Use) -> int:
+        """Return when a file in a folder was last changed or added, for `without_additions`."""
+        return max(self._times_in(use[1]).values(), default=0)
+
+    def _times_in(self, folder: str) -> dict[str, int]:
+        statuses = ((each, self.status(each)) for each in self.files_in(folder) or ())
+        return {k: time_of_change(self.path(k), it) if it else 0 for k, it in statuses}
 
     def are_small(self, names: Iterable[str]) -> bool:
         """Return whether these files together are small enough to be hashed."""
@@ -340,6 +354,11 @@ class Surroundings:
             file.seek(max(size - _TAIL_BYTES, 0))
             return b"%d " % size + digest_of([file.read(min(size, _TAIL_BYTES))])
         return MISSING
+
+
+def without_additions(state: State, last_change_ns: int) -> State:
+    """Return a folder's state in a form that still holds after files have been added."""
+    return b"until %d %b" % (last_change_ns, state[0]), state[1]
 
 
 def working_directory() -> str:
