@@ -415,6 +415,47 @@ def test_a_hit_of_a_program_says_once_what_was_compared(project, line, compared)
     assert project.told.count(f"it has compared {compared}.") == project.told.count("\n") == 1
 
 
+@pytest.mark.posix(reason="it runs a Bourne shell")
+def test_beside_a_path_a_changed_file_counts_but_a_new_one_does_not(project):
+    f = function("def f(p): return shell(f'cd ..; cat {p} $(dirname {p})/$(echo common)')")
+    paths = [Path("papers", name) for name in "abc"]
+    for each in (*paths[:2], "papers/common"):
+        write(each, 1)
+    assert project.run(f, paths[:2]) == (["11"] * 2, 0)
+    write(paths[2], 1)
+    assert project.run(f, paths) == (["11"] * 3, 2)
+    write("papers/common", 2)
+    assert project.run(f, paths) == (["12"] * 3, 0)
+    os.remove("papers/common")
+    assert project.run(f, paths) == (["1"] * 3, 0)
+
+
+@pytest.mark.posix(reason="it runs a Bourne shell")
+def test_a_new_file_counts_if_the_program_gets_the_folder_of_a_path(project):
+    f = function("def f(p): return shell(f'ls {p.parent.absolute()}').split()")
+    write("papers/a", 1)
+    assert project.run(f, [Path("papers/a")]) == ([["a"]], 0)
+    write("papers/b", 1)
+    assert project.run(f, [Path("papers/a")]) == ([["a", "b"]], 0)
+
+
+@pytest.mark.posix(reason="it runs a Bourne shell")
+def test_a_program_may_overwrite_only_the_output_of_its_own_item(project):
+    f = function("""
+        def f(name):
+            source, target = map(os.path.abspath, (name, name + '.out'))
+            with tempfile.TemporaryDirectory() as empty:
+                subprocess.run(['cp', source, target], cwd=empty)
+    """)
+    for text in "12":
+        write("a", text)
+        assert [project.run(f, ["a"])[1] for _ in range(2)] == [0, 1]
+    assert not project.told
+    write("a.out", "by hand")
+    assert project.run(f, ["a"])[1] == 0
+    assert "a.out changed while they ran. If it is an output" in project.told
+
+
 def test_the_style_of_figures_counts_only_for_tasks_that_draw(project):
     matplotlib = pytest.importorskip("matplotlib")
     drawing = function("import matplotlib\ndef f(k): return matplotlib.rcParams[k]")

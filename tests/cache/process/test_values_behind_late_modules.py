@@ -110,3 +110,24 @@ def test_a_refusal_does_not_stop_the_map(tmp_path, context, config, set_up):
     for is_hit in (False, True):
         said = run(tmp_path, context, config=config, rate="config.rate()", set_up=set_up)
         assert ("Found 3 of 3" in said) == is_hit
+
+
+@pytest.mark.parametrize("context", [FORK, "spawn", "threads"])
+def test_in_the_folder_of_a_late_module_only_the_earlier_files_count(tmp_path, context):
+    (tmp_path / "config.py").write_text("import pathlib\nDATA = pathlib.Path('data')")
+    (tmp_path / "model.py").write_text(
+        "import config\ndef solve(x): return (config.DATA / 'table').read_text()"
+    )
+    (tmp_path / "sweep.py").write_text(SCRIPT.format(set_up=""))
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "table").touch()
+
+    def is_found_after(name, text):
+        (tmp_path / "data" / name).write_text(text)
+        command = [sys.executable, "sweep.py", context]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+        return "Found 3 of 3" in done.stderr
+
+    assert not is_found_after("neighbour", "1")  # which C code may read
+    assert is_found_after("new", "1")
+    assert not is_found_after("neighbour", "2")
