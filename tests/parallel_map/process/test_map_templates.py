@@ -1,0 +1,59 @@
+"""Workers reuse the long containers of shared data, and no task sees another one's changes."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.process
+
+SCRIPT = """
+import sys
+from functools import partial
+import parallelz
+
+last = {}
+
+class Model:
+    def __init__(self):
+        self.words = {f"word{k}": k / 2 for k in range(45_000)} | {"seen": []}
+        self.call_count = 0
+
+def score(model, k):
+    word = next(iter(model.words))  # only a reused bulk has the very same string
+    is_reused, last["word"] = last.get("word") is word, word
+    found = model.call_count, len(model.words), len(last.get("kept", ()))
+    model.call_count += 1
+    model.words["seen"].extend([k] if "kept" in last else [])
+    if is_reused and k >= 64:
+        if model.keeps:
+            last.setdefault("kept", model.words["seen"])
+        else:
+            model.words.popitem()
+    return found, is_reused
+
+if __name__ == "__main__":
+    options = dict(n=1, progress=False, context=sys.argv[1] or None)
+    model, items = Model(), range(70)
+    model.keeps = False
+    bound = parallelz.map(partial(score, model), items, **options)
+    model.keeps = True
+    repeated = parallelz.map(score, [model] * 70, items, **options)
+    for results in (bound, repeated):
+        assert [found for found, _ in results] == [(0, 45_001, 0)] * 70, results
+        assert any(is_reused for _, is_reused in results[64:]), results
+"""
+
+
+def run(context, folder):
+    (folder / "script.py").write_text(SCRIPT)
+    subprocess.run([sys.executable, "script.py", context], cwd=folder, check=True, timeout=100)
+
+
+@pytest.mark.usefixtures("back_end")
+def test_on_forks(tmp_path):
+    run("", tmp_path)
+
+
+def test_on_new_engines(tmp_path):
+    run("spawn", tmp_path)
