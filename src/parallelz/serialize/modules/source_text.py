@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
+import warnings
+from types import CodeType
+
+from parallelz.serialize.bytecode import nested_in
+from parallelz.serialize.modules.script import cells
 
 _STRING = r"""(?:"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*')"""
 _STRING_OR_COMMENT = re.compile(rf"({_STRING})|#.*")
@@ -22,6 +28,27 @@ def without_comments(text: str) -> str:
     if "#" not in text:
         return text
     return "\n".join(map(str.rstrip, _STRING_OR_COMMENT.sub(r"\1", text).split("\n")))
+
+
+@functools.lru_cache(maxsize=1024)
+def with_timed_code(text: str) -> str:
+    """Return a cell with its timed code, unless that is invalid, as a magic's option is."""
+    code = unwrapped(text) if cells() else text
+    return code if code == text or codes_in(code) else text
+
+
+@functools.lru_cache(maxsize=1024)
+def codes_in(text: str) -> list[CodeType]:
+    """Compile a script or cell; return its code object and those of all functions in it.
+
+    A cell with a syntax error gives an empty list.
+    """
+    try:
+        with warnings.catch_warnings(action="ignore"):  # running it has given them
+            code = compile(text, "", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+    except (SyntaxError, ValueError):  # a cell that has failed
+        return []
+    return [*nested_in(code)]
 
 
 def unwrapped(cell: str) -> str:

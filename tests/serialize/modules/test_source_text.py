@@ -3,7 +3,7 @@
 import pytest
 from IPython.core.inputtransformer2 import TransformerManager
 
-from parallelz.serialize.module_state.source_text import unwrapped, without_comments
+from parallelz.serialize.modules.source_text import unwrapped, without_comments
 
 
 @pytest.mark.parametrize(
