@@ -12,6 +12,7 @@ from typing import Any
 TEXT_LENGTH_MAX = 100_000
 """Longest message or traceback in characters; the middle of a longer one is cut."""
 
+_BRACKETS: dict[type, Sequence[str]] = {list: "[]", tuple: "()", set: "{}", dict: "{}"}
 _BRIEF_LENGTH_MAX = 60
 _ARGUMENT_LENGTH_MAX = 100
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
@@ -67,7 +68,7 @@ def _repr_parts(value: Any) -> Iterator[str]:  # noqa: ANN401 - of any type
     if kind in (str, bytes, bytearray):
         yield repr(value[:_BRIEF_LENGTH_MAX])
     elif kind in (list, tuple, set, dict) and value:
-        opening, closing = {list: ("[", "]"), tuple: ("(", ")")}.get(kind, ("{", "}"))
+        opening, closing = _BRACKETS[kind]
         for index, each in enumerate(value.items() if kind is dict else value):
             yield ", " if index else opening
             if kind is dict:
