@@ -69,9 +69,7 @@ class ExitCleanup:
                 call(*args, **kwargs)
             except BaseException:
                 logger.exception("! an exit handler of a task has raised an error")
-        for file in reversed(
-            _files_of_tasks(variables)
-        ):  # wrappers before their files
+        for file in reversed(_files_of_tasks(variables)):  # wrappers before their files
             close_if_appending(file)
 
 
