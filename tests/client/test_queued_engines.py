@@ -21,7 +21,9 @@ def wait(monkeypatch):
     def wait_for_all(*, is_queued):
         outlook = all_engines.Outlook(running_count=2, is_queued=is_queued)
         control = SimpleNamespace(engine_outlook=lambda *_: outlook, engine_timeout=-1)
-        all_engines.wait_for_all(connection, control, None, interactive=False)
+        all_engines.wait_for_all(
+            connection, control, None, interactive=False, needs_only_one=False
+        )
 
     return wait_for_all
 
