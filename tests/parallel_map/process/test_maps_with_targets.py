@@ -32,6 +32,49 @@ print(parallelz.map(scale.weigh, [3], n=1, context="spawn"))
     assert output_of(tmp_path, source) == "[6007]"
 
 
+OPTICS = """
+import array
+INDEX, GAIN, OPTIONS, TABLE = 1, 1, {"offset": 0}, array.array("i", [0] * 2000)
+_is_ready = False
+def set_gain(gain):
+    global GAIN
+    GAIN = gain
+def path(length):
+    global _is_ready
+    if not _is_ready:
+        import builtins
+        builtins.device, _is_ready = 0, True
+    return device + length * INDEX * GAIN + OPTIONS["offset"] + TABLE[0]
+"""
+
+
+def test_settings_in_a_target_that_the_program_adds_reach_workers_and_the_cache(tmp_path):
+    install(tmp_path / "libs", "optics", {"optics/__init__.py": OPTICS})
+    source = """
+import os, sys, parallelz
+sys.path.insert(0, os.path.abspath("libs"))
+import optics
+def compare(run, **options):
+    got = run(optics.path, [2], **options)
+    assert got == [optics.path(2)], got
+def compare_all():
+    compare(parallelz.map, n=1, context="spawn")
+    compare(parallelz.map, n=1, cache="cache")
+    compare(view.map_sync)
+os.environ["PYTHONPATH"] = sys.path[0]  # so these engines take it for installed
+with parallelz.Cluster(n=1, profile_dir="profile") as rc:
+    del os.environ["PYTHONPATH"]
+    view = rc.load_balanced_view()
+    compare_all()
+    optics.INDEX, optics.OPTIONS["offset"], optics.TABLE[0] = 3, 100, 1000
+    optics.set_gain(5)
+    compare_all()
+    optics.INDEX = 1
+    compare_all()
+"""
+    output_of(tmp_path, source)
+
+
 def test_the_cache_sees_edits_of_a_helper_beside_installed_packages(tmp_path):
     install(tmp_path, "gauges", {"gauges.py": ""})
     (tmp_path / "scale.py").write_text("import tuning\ndef gain(): return tuning.gain()")
@@ -43,6 +86,24 @@ print(parallelz.map(weigh, [3], n=1, cache=True))
     for gain in (2, 100):
         (tmp_path / "tuning.py").write_text(f"def gain(): return {gain}")
         assert output_of(tmp_path, source) == f"[{3 * gain}]"
+
+
+def test_the_cache_sees_edits_of_files_that_a_record_only_claims(tmp_path):
+    # pip has skipped the user's folder, and has listed a dependency's files of that name.
+    install(tmp_path, "gauges", {"utils/__init__.py": "", "utils/late.py": ""})
+    source = """
+import parallelz, utils
+def weigh(x):
+    from utils.late import OFFSET
+    print("computing")
+    return utils.GAIN * x + OFFSET
+print(parallelz.map(weigh, [3], n=1, cache="cache"))
+"""
+    steps = [(2, 0, "computing\n[6]"), (5, 0, "computing\n[15]"), (5, 1, "computing\n[16]")]
+    for gain, offset, expected in [*steps, (5, 1, "[16]")]:
+        (tmp_path / "utils" / "__init__.py").write_text(f"GAIN = {gain}" + "#" * gain)
+        (tmp_path / "utils" / "late.py").write_text(f"OFFSET = {offset}" + "#" * offset)
+        assert output_of(tmp_path, source) == expected
 
 
 def test_kept_workers_find_a_target_that_is_added_and_filled_later(tmp_path):
