@@ -9,6 +9,7 @@ import pytest
 
 import parallelz
 from parallelz.client.results.error_text import error_text
+from parallelz.parallel_map.cluster.lost_forks import LostForks
 
 pytestmark = pytest.mark.process
 
@@ -88,3 +89,16 @@ def test_the_advice_on_a_read_only_array_comes_once(code, tmp_path):
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.stdout + done.stderr).count("use a copy") == 1
+
+
+def test_a_table_that_workers_lack_is_blamed_on_the_threads_of_duckdb():
+    CatalogException = type("CatalogException", (Exception,), {})  # a fake of DuckDB's
+
+    def query(_):
+        raise CatalogException("Table with name sales does not exist!")
+
+    (error,) = parallelz.map(query, [0], n=1, return_exceptions=True)
+    lost = LostForks()
+    lost.blame("DuckDB")
+    lost.explain([error])
+    assert "not forks of your program, because DuckDB" in text_of(error)

@@ -42,6 +42,7 @@ for start in (
     lambda: parallelz.map(abs, [1], n=1, retries=1),
     lambda: parallelz.map(abs, [1, 2], n=2, context="threads"),
     lambda: parallelz.Cluster(n=1, profile_dir="profile").start_cluster_sync(),
+    lambda: parallelz.Pool(1),
 ):
     try:
         start()
@@ -49,7 +50,7 @@ for start in (
         print("ulimit -u" in f"{error} {vars(error)}", psutil.Process().children())
 """
     done = run(tmp_path, code)
-    assert done.stdout == "True []\n" * 3, done.stderr
+    assert done.stdout == "True []\n" * 4, done.stderr
 
 
 def test_the_limit_of_open_files_is_named(tmp_path):

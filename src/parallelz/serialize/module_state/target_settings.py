@@ -7,11 +7,12 @@ analysed, so a change that it may have made for itself, such as a flag or a memo
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import chain
 
 from parallelz.serialize.module_state.assignments import is_variable
 from parallelz.serialize.module_state.program_code import ProgramCode
-from parallelz.system.imports import snapshots
-from parallelz.system.imports.snapshots import Change, Readings, Snapshot
+from parallelz.system.imports.places import instance_dict_of, is_frozen
+from parallelz.system.imports.snapshots import Change, Node, Readings, Snapshot
 
 _SIMPLE = (int, float, complex, str)
 
@@ -29,12 +30,25 @@ def settings_in(
     compared: Collection[Snapshot], program: ProgramCode, edited: Collection[int]
 ) -> list[Change]:
     """Return the changes that the program assigns, and those of public numbers and strings."""
+    nodes = (n for k in compared for n in (k.holders if edited else k.suspects(is_quick=True)))
     return [
         change
-        for change in snapshots.changes_in(compared, edited, is_quick=True)
+        for node in nodes
+        if node.id not in edited and _is_within_reach(node, program)
+        for change in node.changes(edited)
         if change.names and not change.is_by_import
         if _is_public_constant(change) or program.assigns(change)
     ]
+
+
+def _is_within_reach(node: Node, program: ProgramCode) -> bool:
+    """Return whether a node is a module, or the program names it or one of its attributes.
+
+    Comparing all objects of a package such as sympy would slow each map down.
+    """
+    _, *steps = node.path
+    names = chain((key for _, key in steps if type(key) is str), instance_dict_of(node.value))
+    return (not steps or program.mentions_any(names)) and not is_frozen(node.value)
 
 
 def _is_public_constant(change: Change) -> bool:
