@@ -58,7 +58,7 @@ def test_each_map_has_one_signature(site: Path) -> None:
     page = (site / "api" / "map.html").read_text("utf-8")
     signatures = re.findall(r'<dt class="sig [^"]*"(?: id="([^"]+)")?', page)
     assert signatures == [
-        f"parallelz.{k}" for k in ("map", "imap", "using", "finished_results")
+        f"parallelz.{k}" for k in ("map", "imap", "sweep", "using", "finished_results")
     ]
 
 

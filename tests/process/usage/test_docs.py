@@ -45,7 +45,7 @@ def _sessions(page: Path) -> list[doctest.Example]:
     return [each for block in _python_blocks(text) for each in parser.get_examples(block)]
 
 
-PAGES = sorted(page for page in ROOT.glob("docs/*.md") if _sessions(page))
+PAGES = sorted(page for page in ROOT.glob("docs/**/*.md") if _sessions(page))
 
 
 def _run(
@@ -61,7 +61,9 @@ def _run(
     assert outcome.failed == 0, "".join(report)
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page", PAGES, ids=lambda page: page.relative_to(ROOT / "docs").with_suffix("").as_posix()
+)
 def test_sessions_of_the_page_give_what_it_shows(
     page: Path,
     rc: Client,
