@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import suppress
 
 from parallelz.client.maps.arguments import length_of
 from parallelz.errors import is_parallelz_error
@@ -35,29 +34,28 @@ def hand_over(
     the workers before it yields that. `files` are those that the program shares with forks.
     """
     call, count, has_values, last = destination.call, 0, False, []
-    with suppress(GeneratorExit):  # leaving the loop is no error
-        yield from _beside_files([], files, may_write=False)
-        may_write = files is not None and _holds_text_file(call.f)
-        for batch in batches:
-            has_values = has_values or any(each is not None for each in batch)
-            count += len(batch)
-            if array_type() and has_bare_array(batch, is_writable=False):
-                batch[:] = map(with_writable_arrays, batch)  # each gets its own copy
-            final = [batch.pop()] if count == destination.known_count else []
-            yield from _beside_files(batch, files, may_write=may_write)
-            if final and is_exhausted():
-                last = final
-            elif final:
-                yield from _beside_files(final, files, may_write=False)
-        if has_lost_items(destination, count):
-            warn_user(
-                "the input of this imap has changed its length, but with copy=False, the"
-                " tasks have got the items that it had at the call. Pass iter(items)",
-                CorrectnessWarning,
-            )
-        if not has_values:
-            destination.shared_state.check_filled()
-            check_results(call.f, [])
+    yield from _beside_files([], files, may_write=False)
+    may_write = files is not None and _holds_text_file(call.f)
+    for batch in batches:
+        has_values = has_values or any(each is not None for each in batch)
+        count += len(batch)
+        if array_type() and has_bare_array(batch, is_writable=False):
+            batch[:] = map(with_writable_arrays, batch)  # each gets its own copy
+        final = [batch.pop()] if count == destination.known_count else []
+        yield from _beside_files(batch, files, may_write=may_write)
+        if final and is_exhausted():
+            last = final
+        elif final:
+            yield from _beside_files(final, files, may_write=False)
+    if has_lost_items(destination, count):
+        warn_user(
+            "the input of this imap has changed its length, but with copy=False, the"
+            " tasks have got the items that it had at the call. Pass iter(items)",
+            CorrectnessWarning,
+        )
+    if not has_values:
+        destination.shared_state.check_filled()
+        check_results(call.f, [])
     return last
 
 
