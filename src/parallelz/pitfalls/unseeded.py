@@ -12,7 +12,7 @@ from typing import Any
 
 from parallelz.errors import PACKAGE_DIR
 from parallelz.pitfalls.failsafe import findings_of
-from parallelz.serialize.modules.files import is_own_file
+from parallelz.serialize.modules.files import is_own_file, is_own_frame
 
 
 def watch_new_generators(is_seeded: Callable[[], bool], warn: Callable[[str], object]) -> None:
@@ -87,7 +87,7 @@ def _check_creator(frame: FrameType | None) -> Iterator[str]:
         file = frame.f_code.co_filename
         if frame.f_code.co_name == "<module>" and not is_own_file(file):
             return  # a package is being imported
-        if not place and (is_own_file(file) or frame.f_globals.get("__name__") == "__main__"):
+        if not place and is_own_frame(frame):
             place = f" (in {frame.f_code.co_name}, line {frame.f_lineno})"
         frame = frame.f_back
     if place or (frame is not None and frame.f_code.co_name == "call"):

@@ -29,7 +29,7 @@ from parallelz.serialize.fingerprints.uses import (
     Surroundings,
     Use,
 )
-from parallelz.serialize.modules.files import is_own_file
+from parallelz.serialize.modules.files import is_own_frame
 from parallelz.serialize.modules.program_settings import is_of_engine
 
 _assigned: dict[tuple[bytes, str], tuple[State, State]] = {}
@@ -113,8 +113,7 @@ def state_before_tasks(use: Use, digest: bytes, here: Surroundings) -> State:
 def _is_of_user(frame: FrameType) -> bool:
     while frame.f_back and frame.f_globals.get("__name__") in ("os", "collections.abc"):
         frame = frame.f_back
-    is_script = frame.f_globals.get("__name__") == "__main__"
-    return is_script or is_own_file(frame.f_code.co_filename)
+    return is_own_frame(frame)
 
 
 def _records_for(table: object, name: object = "") -> list[Variables]:

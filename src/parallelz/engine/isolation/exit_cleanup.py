@@ -16,7 +16,7 @@ from functools import wraps
 from types import FrameType
 from typing import Any
 
-from parallelz.serialize.modules.files import is_own_file
+from parallelz.serialize.modules.files import is_own_frame
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.python import internals
 from parallelz.system.python.named_classes import imported
@@ -74,9 +74,8 @@ class ExitCleanup:
 
 
 def _is_user_code_outside_import(frame: FrameType) -> bool:
-    is_script = frame.f_globals.get("__name__") == "__main__"
     modules = (each for each in own_frames(frame) if each.f_code.co_name == "<module>")
-    return (is_script or is_own_file(frame.f_code.co_filename)) and not any(
+    return is_own_frame(frame) and not any(
         internals.is_being_imported(each.f_globals.get("__spec__")) for each in modules
     )
 
