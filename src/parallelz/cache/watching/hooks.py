@@ -27,9 +27,10 @@ class TemporaryHooks:
     def hold(self, holder: object) -> None:
         with self._lock:
             self._holders.add(holder)
-            for home, name, new in () if self._originals else self._hooks():
-                self._originals.append((home, name, getattr(home, name)))
-                setattr(home, name, new)
+            if not self._originals:
+                for home, name, new in self._hooks():
+                    self._originals.append((home, name, getattr(home, name)))
+                    setattr(home, name, new)
 
     def release(self, holder: object) -> None:
         with self._lock:
