@@ -87,7 +87,7 @@ def site(profile_dir: Path) -> Iterator[Site]:
         "overview",
         "usage",
         "usual",
-        "stacks",
+        "running",
         "runs",
         "stream",
         "search",
