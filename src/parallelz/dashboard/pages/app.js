@@ -73,10 +73,15 @@ function clear() {
   main.className = name;
 }
 
-function refresh() {
+// Drop the update that is under way, and make the next one due.
+function invalidate() {
   abandon();
   updating = null;
   due = 0;
+}
+
+function refresh() {
+  invalidate();
   tick();
 }
 
@@ -91,10 +96,7 @@ async function tick() {
   try {
     const life = seen?.life;
     seen = await askAlways("overview");
-    if (seen.life !== life) {
-      abandon();
-      [updating, due] = [null, 0];
-    }
+    if (seen.life !== life) invalidate();
     showState(seen);
     tell("server", "");
     if (!updating && Date.now() >= due) update();
