@@ -1,6 +1,6 @@
 """Searches the result of a task in a worker process for API keys, which must not be stored.
 
-On threads, the keys of the cache have met the secrets, and the program pickles each result.
+Threads need no such search, because the program checks each result when it pickles it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def objection_to(result: object, variables: Iterable[tuple[str, object]]) -> str
     try:
         live = LiveObjects()
         for name, value in variables:
-            live.is_secret(name, value)
+            live.is_secret(name, value)  # which remembers it
             if type(value) is dict and len(value) <= _ENTRIES_MAX:
                 live.hidden(value)
         _SearchingPickler(file := io.BytesIO(), live).dump(result)
