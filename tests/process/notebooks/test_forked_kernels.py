@@ -1,4 +1,4 @@
-"""Maps with ``context="script"``, whose workers are forks of a real kernel."""
+"""Maps whose workers are forks of a real kernel."""
 
 from importlib.metadata import version
 
@@ -14,8 +14,8 @@ WIDGET = "application/vnd.jupyter.widget-view+json"
 # Only a fork has `sys.mark`, and `lock` has no pickle.
 FIRST_CELL = """
 import functools, logging, os, subprocess, sys, threading, time, parallelz
-plain = functools.partial(parallelz.map, n=2, progress=False)
-forked = functools.partial(plain, context="script")
+forked = functools.partial(parallelz.map, n=2, progress=False)
+as_script = functools.partial(forked, context="script")
 sys.mark, lock = 7, threading.Lock()
 def is_fork(_):
     return hasattr(sys, "mark")
@@ -171,9 +171,66 @@ print(forked(crash_once, [0], retries=1))
 def test_imap_and_items_without_a_pickle(kernel):
     shown = kernel.run("""
 print(forked(lambda each: each.locked(), [lock], copy=False))
-print(*parallelz.imap(is_fork, iter(range(2)), n=1, context="script", progress=False))
+print(*parallelz.imap(is_fork, iter(range(2)), n=1, progress=False))
 """)
     assert shown.text == "[False]\nTrue True\n"
+
+
+def test_an_item_without_a_pickle_gets_advice(kernel):
+    assert "pass copy=False" in kernel.run("forked(id, [lock])").text
+
+
+def test_maps_the_cache_and_imap_need_no_cluster(kernel):
+    shown = kernel.run("""
+def parent(_):
+    return os.getppid()
+parents = [*forked(parent, [0]), *forked(parent, [0], cache="parents")]
+print({*parents, *parallelz.imap(parent, [0], progress=False)} == {os.getpid()})
+""")
+    assert shown.text == "True\n"
+
+
+def test_an_imap_goes_on_in_later_cells_and_other_maps_get_forks(kernel):
+    first = kernel.run("""
+def announce(k):
+    print("item", k)
+    display({"text/html": str(k)}, raw=True)
+    return k + sys.mark
+results = parallelz.imap(announce, range(4), n=2, progress=False)
+print(next(results))
+""")
+    assert kernel.run("print(forked(is_fork, [0]))").text == "[True]\n"
+    last = kernel.run("print([*results])")
+    assert first.text.endswith("7\n")
+    assert last.text.endswith("[8, 9, 10]\n")
+    assert (first.text + last.text).count("item") == 4
+    shown = [each["text/html"] for each in (*first.displays, *last.displays)]
+    assert sorted(shown) == [*"0123"]
+
+
+def test_a_task_shows_only_the_last_frame_of_an_animation(kernel):
+    shown = kernel.run("""
+from IPython.display import clear_output
+def animate(_):
+    for frame in "abc":
+        clear_output(wait=True)
+        display({"text/html": frame}, raw=True)
+forked(animate, [0]);
+""")
+    assert [each["text/html"] for each in shown.displays] == ["c"]
+
+
+def test_a_write_to_an_array_of_a_cell_is_an_error(kernel):
+    pytest.importorskip("numpy")
+    kernel.run("""
+import numpy
+spectra = {"north": [numpy.zeros(2)]}
+def fill(k):
+    spectra["north"][0][k] = 1
+    return k
+""")
+    assert "read-only" in kernel.run("forked(fill, [0])").text
+    assert kernel.run("print(as_script(fill, [0]), fill(1))").text == "[0] 1\n"
 
 
 def test_tasks_cannot_use_the_prompt_but_have_an_event_loop(kernel):
@@ -199,7 +256,7 @@ folder.cleanup(), file.close();
     assert shown.text == "True True\n"
 
 
-def test_a_map_inside_a_task_runs_as_without_the_option(kernel):
+def test_a_task_can_run_a_map(kernel):
     shown = kernel.run("print(forked(lambda k: forked(abs, [k], n=1), [-1]))")
     assert shown.text == "[[1]]\n"
 
@@ -220,7 +277,7 @@ def test_a_kernel_that_lacks_a_private_part_is_not_forked(kernel):
     shown = kernel.run("""
 from unittest import mock
 with mock.patch.object(get_ipython().kernel, "comm_manager", None):
-    forked(os.mkdir, ["ran"])
+    as_script(os.mkdir, ["ran"])
 """)
     assert 'cannot fork the kernel for context="script" with ipykernel' in shown.text
     assert kernel.run("print(os.path.exists('ran'))").text == "False\n"
@@ -229,8 +286,8 @@ with mock.patch.object(get_ipython().kernel, "comm_manager", None):
 def test_the_user_is_told_once_why_there_are_no_forks(kernel):
     shown = kernel.run("""
 with parallelz.using(n=1):
-    print(forked(is_fork, [0]))
-    print(forked(is_fork, [0]))
+    print(as_script(is_fork, [0]))
+    print(as_script(is_fork, [0]))
 """)
     assert shown.text.count("[False]") == 2
     assert shown.text.count('context="script" has no effect here') == 1
@@ -255,44 +312,46 @@ def test_a_pool_does_not_know_the_option(kernel):
     assert "the context 'script' is unknown" in shown.text
 
 
-def test_errors_name_the_option_only_if_it_would_help(own_kernel):
-    def is_advised(cell, error):
-        text = own_kernel.run(cell).text
-        assert error in text
-        return 'Pass context="script"' in text, "add copy=False" in text
-
-    unsent = "plain(lambda k: lock.locked(), [0]{})"
-    assert is_advised(unsent.format(""), "NameError") == (True, False)
-    assert is_advised("plain(id, [lock])", "SerializationError") == (True, True)
-    assert is_advised("plain(lambda k: misspelt, [0])", "NameError") == (False, False)
-    returned = f"print({unsent.format(', return_exceptions=True')}[0].__notes__)"
-    assert is_advised(returned, "") == (True, False)
-
+def test_a_chosen_start_method_counts_without_a_notice(own_kernel):
+    assert own_kernel.run("print(forked(is_fork, [0], context='spawn'))").text == "[False]\n"
     own_kernel.run("import multiprocessing\nmultiprocessing.set_start_method('spawn')")
-    assert is_advised(unsent.format(""), "NameError") == (False, False)
-    shown = own_kernel.run("print(forked(is_fork, [0]))")
+    assert own_kernel.run("print(forked(is_fork, [0]))").text == "[False]\n"
+    shown = own_kernel.run("print(as_script(is_fork, [0]))")
     assert "[False]" in shown.text
     assert "because multiprocessing.set_start_method has chosen" in shown.text
 
 
-def test_the_threads_of_a_library_prevent_forks_and_the_advice(own_kernel):
+def test_the_threads_of_a_library_prevent_forks_in_any_case(own_kernel):
     pytest.importorskip("polars")
     own_kernel.run("import polars\npolars.DataFrame({'a': [2, 1]}).lazy().sort('a').collect();")
-    unsent = own_kernel.run("plain(lambda k: lock.locked(), [0])").text
+    unsent = own_kernel.run("forked(lambda k: lock.locked(), [0])").text
+    assert unsent.startswith("Workers are new processes, because polars runs threads.")
     assert "NameError" in unsent
     assert 'context="script"' not in unsent
-    shown = own_kernel.run("print(forked(is_fork, [0]))")
+    shown = own_kernel.run("print(as_script(is_fork, [0]))")
     assert "[False]" in shown.text
     assert "because polars runs threads" in shown.text
 
 
+def test_a_map_works_while_the_debugger_is_attached(own_kernel):
+    pytest.importorskip("debugpy")
+    client = own_kernel.client
+    for seq, command in enumerate(["initialize", "attach", "configurationDone"]):
+        request = {"type": "request", "seq": seq, "command": command}
+        request["arguments"] = {"adapterID": "python"}
+        client.control_channel.send(client.session.msg("debug_request", request))
+        assert client.get_control_msg(timeout=TIMEOUT_S)["content"]["success"]
+    shown = own_kernel.run("print(forked(abs, [-1]), as_script(abs, [-2]))")
+    assert shown.text.endswith("[1] [2]\n")
+
+
 def test_nothing_outlasts_a_killed_kernel_and_a_new_one_gets_its_ports(own_kernel):
     manager = own_kernel.manager
-    own_kernel.client.execute("forked(wait_at_two, [2])")
+    own_kernel.client.execute("[*parallelz.imap(wait_at_two, [2], n=1)]")
     own_kernel.wait_for_text("waiting")
     process = own_kernel.process
     forks = process.children(recursive=True)
-    assert len(forks) >= 3  # the controller, the supervisor and a worker
+    assert len(forks) >= 2  # the standby and a worker
     sockets_of = getattr(psutil.Process, "net_connections", None) or psutil.Process.connections
     held = [each for fork in forks for each in sockets_of(fork, "tcp")]
     assert [each for each in held if each.status == psutil.CONN_LISTEN] == []

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from parallelz.parallel_map.destination import Destination
 from parallelz.parallel_map.destination_options import PLAIN_OPTIONS
-from parallelz.pool.start_methods import is_kernel_or_engine, wants_forks, wants_forks_of_kernel
+from parallelz.pool.start_methods import wants_forks
 from parallelz.system.processes.forks import FORKS_SAFELY
+from parallelz.system.python.lending import is_on_engine
 
 
 def runs_this_python(destination: Destination) -> bool:
@@ -25,12 +26,11 @@ def runs_this_python(destination: Destination) -> bool:
 
 def would_fork(destination: Destination) -> bool:
     """Return whether the map would get forks, for options that pass `runs_this_python`."""
-    context = destination.call.context
     return (
         FORKS_SAFELY
         and destination.is_local
-        and wants_forks(context)
-        and (wants_forks_of_kernel(context) or not is_kernel_or_engine())
+        and wants_forks(destination.call.context)
+        and not is_on_engine()
         and not destination.options.get("memory_limit")
-        and not destination.threaded_library
+        and not destination.fork_obstacle
     )

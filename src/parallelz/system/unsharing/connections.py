@@ -7,11 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import io
-import os
 import re
 import socket
-import stat
-import sys
 import traceback
 from collections.abc import Iterable
 
@@ -74,14 +71,9 @@ def _is_stream(file: OpenDescriptor) -> bool:
 
     A pair from `socketpair`, as `multiprocessing` uses, is meant to be shared.
     """
-    if sys.platform == "linux" and stat.S_ISSOCK(file.status.st_mode):
-        with (
-            contextlib.suppress(OSError),  # it is not connected
-            # Without this type, a default timeout would make the program's socket non-blocking.
-            socket.socket(type=socket.SOCK_NONBLOCK, fileno=os.dup(file.fd)) as copy,
-        ):
-            kind = copy.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE)
-            return kind == socket.SOCK_STREAM and bool(copy.getpeername() or copy.getsockname())
+    with contextlib.suppress(OSError), file.socket_copy() as copy:  # it may not be connected
+        kind = copy.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE)
+        return kind == socket.SOCK_STREAM and bool(copy.getpeername() or copy.getsockname())
     return False
 
 

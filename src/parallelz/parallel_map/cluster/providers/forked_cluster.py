@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 from parallelz.options.map_mode import FRESH_LOOP_MODE
 from parallelz.parallel_map.cluster.workers import Workers, serving
+from parallelz.parallel_map.fork_preparation import prepare_forks
 from parallelz.parallel_map.map_call import MapCall
 from parallelz.pitfalls.linter import check_open_files
 from parallelz.pool.forks import Forks
@@ -35,6 +36,7 @@ def forked_workers(call: MapCall, own: OwnCluster, started: ExitStack) -> Iterat
         if forks.shares_by_guess:
             warn_user(SHARED_WARNING, CorrectnessWarning)
         check_open_files(call.f, forks.resources)
+        prepare_forks(call, forks.resources)
         own.start()
         with serving(own, started, forks.heritage) as workers:
             yield workers._replace(files=files)

@@ -1,0 +1,9 @@
+"""The rules by which a map forks a notebook's kernel without being asked to.
+
+A new process imports modules again, and so gets threads, connections and scratch folders of its
+own. A fork gets dead or shared ones, and working notebooks rely on the difference. So a kernel
+is forked only if all that it has is known to survive. A false alarm costs the map its forks,
+but a miss gives wrong results or a hang.
+
+`obstacles` is the entry point. It observes the process, and `guesses` reads the user's code.
+"""

@@ -1,0 +1,63 @@
+"""Finds a connection of a kernel that its forks could neither share nor make again."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from functools import lru_cache
+
+from parallelz.system.memory.heap import tracked_objects
+from parallelz.system.processes import descendants
+from parallelz.system.processes.forks import open_descriptors
+from parallelz.system.python.named_classes import imported, instances
+from parallelz.system.unsharing.connections import connections_among
+from parallelz.system.unsharing.descriptors import OpenDescriptor, channels_among
+from parallelz.system.unsharing.kernel import incoming_among
+
+_PROGRAM, _PIPE = "subprocess.Popen", "multiprocessing.connection.Connection"
+_RECONNECTING = {
+    "urllib3.connection.HTTPConnection": "sock",
+    "httpcore._backends.sync.SyncStream": "_sock",
+    "httpcore2._backends.sync.SyncStream": "_sock",
+}
+"""The connections in the pools of HTTP clients, with the attributes that have their sockets."""
+
+
+def lost_connection(*, are_shared: bool) -> str:
+    """Describe such a socket or pipe, or return "".
+
+    HTTP clients connect again, unless their connections `are_shared` with the forks.
+    """
+    channels = channels_among(open_descriptors())
+    sockets = [*connections_among(channels, []), *filter(_is_udp, channels)]
+    outgoing = {each.fd for each in sockets} - {each.fd for each in incoming_among(channels)}
+    if not (outgoing or descendants.may_have_child()):
+        return ""
+    inodes = frozenset(each.status.st_ino for each in channels)
+    return _search_owners(frozenset(outgoing), inodes, are_shared=are_shared)
+
+
+def _is_udp(channel: OpenDescriptor) -> bool:
+    with contextlib.suppress(OSError), channel.socket_copy() as copy:
+        kind = copy.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE)
+        return kind == socket.SOCK_DGRAM and copy.family in (socket.AF_INET, socket.AF_INET6)
+    return False
+
+
+@lru_cache(maxsize=1)
+def _search_owners(outgoing: frozenset[int], _inodes: object, *, are_shared: bool) -> str:
+    """Search all objects. That is slow, so it is repeated only if a pipe or socket is new."""
+    kinds, objects = imported(_PROGRAM, _PIPE, *_RECONNECTING), tracked_objects()
+    wanted = {kind for kind in {*map(type, objects)} if issubclass(kind, kinds)}
+    objects = [each for each in objects if type(each) in wanted]
+    for name, attribute in () if are_shared else _RECONNECTING.items():
+        for each in instances(objects, name):
+            with contextlib.suppress(AttributeError):  # it is not connected
+                outgoing -= {getattr(each, attribute).fileno()}
+    if outgoing:
+        return "the kernel has an open connection"
+    pipes = [k.stdin for k in instances(objects, _PROGRAM) if getattr(k, "stdout", None)]
+    pipes += (each for each in instances(objects, _PIPE) if each.readable and each.writable)
+    if any(each is not None and not each.closed for each in pipes):
+        return "the kernel has pipes to and from a subprocess"
+    return ""

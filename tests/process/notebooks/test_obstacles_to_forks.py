@@ -1,0 +1,164 @@
+"""What keeps a map from forking a real kernel, and how the user is told."""
+
+import pytest
+from helpers_kernel import running_kernel
+
+pytestmark = [pytest.mark.process, pytest.mark.linux(reason="only Linux forks a kernel")]
+
+FIRST_CELL = """
+import concurrent.futures, contextlib, fcntl, functools, importlib, multiprocessing
+import os, pathlib, socket, subprocess, sys, tempfile, threading, warnings, parallelz
+from parallelz.parallel_map.kernel.obstacles import obstacle_to
+sys.mark = 7
+def is_fork(_):
+    return hasattr(sys, "mark")
+def run():
+    print(*parallelz.map(is_fork, [0], n=1, progress=False))
+def obstacle(function=is_fork, is_lazy=False):
+    print(obstacle_to(function, is_lazy=is_lazy, shares_connections=False) or "none")
+@contextlib.contextmanager
+def thread(start=lambda wait: threading.Thread(target=wait, name="poller").start()):
+    before, done = {*threading.enumerate()}, threading.Event()
+    start(done.wait)
+    started = {*threading.enumerate()} - before
+    yield
+    done.set()
+    for each in started:
+        each.join()
+@contextlib.contextmanager
+def module(name, text):
+    pathlib.Path(f"{name}.py").write_text(text)
+    importlib.invalidate_caches()
+    yield importlib.import_module(name)
+    del sys.modules[name]
+@contextlib.contextmanager
+def program(code):
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-uc", code], **pipes) as running:
+        yield running
+"""
+
+SERVER = (
+    "import socket, sys; server = socket.create_server(('127.0.0.1', 0));"
+    " print(server.getsockname()[1]); sys.stdin.read()"
+)
+
+
+@pytest.fixture(scope="module")
+def kernel(tmp_path_factory):
+    with running_kernel(tmp_path_factory.mktemp("notebook"), FIRST_CELL) as kernel:
+        yield kernel
+
+
+@pytest.mark.parametrize(
+    ("block", "reason"),
+    [
+        ("thread()", "the thread 'poller' runs in the kernel"),
+        ("socket.socket(type=socket.SOCK_DGRAM)", "the kernel has an open connection"),
+        ("program('import sys; sys.stdin.read()')", "pipes to and from a subprocess"),
+        (
+            f"program({SERVER!r}) as server,"
+            " socket.create_connection(('127.0.0.1', int(server.stdout.readline())))",
+            "the kernel has an open connection",
+        ),
+        (
+            r"module('solver', 'import os\ndef name(): return os.getpid()\nSCRATCH = name()')",
+            "the import of your module 'solver' calls getpid",
+        ),
+        (r"module('lazy', 'import os\ndef name(): return os.getpid()')", "none"),
+        (
+            r"module('dice', 'import random\nclass Die: rng = random.Random()')",
+            "your module 'dice' keeps a random generator",
+        ),
+        ("open('notes.txt', 'w')", "none"),
+    ],
+    ids=["thread", "udp", "pipes", "tcp", "import", "function", "generator", "file"],
+)
+def test_an_obstacle_counts_as_long_as_it_lasts(kernel, block, reason):
+    during, after = kernel.run(f"with {block}:\n    obstacle()\nobstacle()").text.splitlines()
+    assert during.endswith(reason)
+    assert after == "none"
+
+
+def test_only_an_unseeded_generator_of_numpy_counts(kernel):
+    pytest.importorskip("numpy")
+    shown = kernel.run("""
+for name, seed in [("seeded", 0), ("unseeded", None)]:
+    with module(name, f"import numpy\\nrng = numpy.random.default_rng({seed})"):
+        obstacle()
+""")
+    assert shown.text == "none\nyour module 'unseeded' keeps a random generator\n"
+
+
+def test_a_pool_of_threads_counts_only_while_it_is_busy(kernel):
+    shown = kernel.run("""
+with concurrent.futures.ThreadPoolExecutor(1, "fetch") as pool:
+    began, done = threading.Event(), threading.Event()
+    pool.submit(lambda: (began.set(), done.wait()))
+    began.wait()
+    obstacle()
+    done.set()
+    while obstacle_to(is_fork, is_lazy=False, shares_connections=False):
+        pass
+    run()
+""")
+    assert shown.text == "the thread 'fetch_0' runs in the kernel\nTrue\n"
+
+
+def test_a_cache_with_a_scratch_folder_counts_once_it_is_filled(kernel):
+    shown = kernel.run("""
+scratch = functools.cache(lambda: tempfile.mkdtemp(dir="."))
+obstacle(lambda: scratch())
+scratch()
+obstacle(lambda: scratch())
+""")
+    assert shown.text == "none\n<lambda> keeps a result of mkdtemp\n"
+
+
+def test_a_locked_file_counts_only_for_an_imap(kernel):
+    shown = kernel.run("""
+with open("locked", "w") as file:
+    fcntl.flock(file, fcntl.LOCK_EX)
+    obstacle()
+    obstacle(is_lazy=True)
+""")
+    assert shown.text == "none\nthe kernel has locked a file\n"
+
+
+def test_a_compiled_library_of_the_user_counts_if_it_has_a_random_state(kernel):
+    shown = kernel.run("""
+from unittest import mock
+from parallelz.parallel_map.kernel import guesses
+for name, symbol in [("plain.so", b"sqrt"), ("noisy.so", b"srand")]:
+    fake = pathlib.Path(name).resolve()
+    fake.write_bytes(b"\\0%s\\0" % symbol)
+    with mock.patch.object(guesses, "loaded_libraries", lambda: [str(fake)]):
+        obstacle()
+""")
+    assert shown.text == "none\nnoisy.so may have a random generator of its own\n"
+
+
+def test_each_change_to_new_processes_is_told_in_one_line_that_is_no_warning(kernel):
+    cell = """
+with warnings.catch_warnings(action="error"):
+    run()
+    with thread():
+        run()
+        run()
+"""
+    notice = (
+        "Workers are new processes now, because the thread 'poller' runs in the kernel."
+        " They lack most settings of libraries."
+    )
+    for _ in range(2):
+        assert kernel.run(cell).text.splitlines() == ["True", notice, "False", "False"]
+
+    shown = kernel.run("""
+lock = threading.Lock()
+with thread():
+    [error] = parallelz.map(lambda _: lock.locked(), [0], n=1, return_exceptions=True)
+    print(*error.__notes__)
+    print(parallelz.map(lambda _: lock.locked(), [0], progress=False, context="script"))
+""")
+    assert "because the thread 'poller' runs in the kernel. If tasks do not" in shown.text
+    assert shown.text.endswith("[False]\n")
