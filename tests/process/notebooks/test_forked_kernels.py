@@ -177,7 +177,7 @@ print(*parallelz.imap(is_fork, iter(range(2)), n=1, progress=False))
 
 
 def test_an_item_without_a_pickle_gets_advice(kernel):
-    assert "pass copy=False" in kernel.run("forked(id, [lock])").text
+    assert "pass copy=False" in kernel.run("forked(id, [[(k for k in ())]])").text
 
 
 def test_maps_the_cache_and_imap_need_no_cluster(kernel):

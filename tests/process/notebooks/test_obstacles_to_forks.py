@@ -50,6 +50,13 @@ def kernel(tmp_path_factory):
         yield kernel
 
 
+@pytest.fixture
+def own_kernel(tmp_path):
+    """Start a kernel for a test that leaves it with a kept cluster."""
+    with running_kernel(tmp_path, FIRST_CELL) as kernel:
+        yield kernel
+
+
 @pytest.mark.parametrize(
     ("block", "reason"),
     [
@@ -138,7 +145,7 @@ for name, symbol in [("plain.so", b"sqrt"), ("noisy.so", b"srand")]:
     assert shown.text == "none\nnoisy.so may have a random generator of its own\n"
 
 
-def test_each_change_to_new_processes_is_told_in_one_line_that_is_no_warning(kernel):
+def test_each_change_to_new_processes_is_told_in_one_line_that_is_no_warning(own_kernel):
     cell = """
 with warnings.catch_warnings(action="error"):
     run()
@@ -151,9 +158,9 @@ with warnings.catch_warnings(action="error"):
         " They lack most settings of libraries."
     )
     for _ in range(2):
-        assert kernel.run(cell).text.splitlines() == ["True", notice, "False", "False"]
+        assert own_kernel.run(cell).text.splitlines() == ["True", notice, "False", "False"]
 
-    shown = kernel.run("""
+    shown = own_kernel.run("""
 lock = threading.Lock()
 with thread():
     [error] = parallelz.map(lambda _: lock.locked(), [0], n=1, return_exceptions=True)
