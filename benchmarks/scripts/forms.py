@@ -108,6 +108,16 @@ def hit(run):
     return sum(run(exponent, rows, cache=FOLDER / "cache", is_lazy=False))
 
 
+def fill(run):
+    rows = [{"start": k, "steps": 3000} for k in range(3000)]
+    return sum(run(exponent, rows, cache="cache", is_lazy=False))
+
+
+def small_maps(run):
+    maps = ([{"start": 20 * k + j, "steps": 10_000} for j in range(20)] for k in range(20))
+    return sum(sum(run(exponent, rows, cache="cache", is_lazy=False)) for rows in maps)
+
+
 def folder(run):
     return sum(run(peak, range(SPECTRUM_COUNT), cache="cache"))
 
@@ -147,6 +157,8 @@ JOBS = {  # with their titles and their peers
     "range": (fits, "3,000 curve fits", ["multiprocessing"]),
     "large": (fields, "200 results of 4 MB", ["multiprocessing"]),
     "hit": (hit, "`map`: all 100 results are cached", ["joblib"]),
+    "fill": (fill, "`map`: filling the cache with 3,000 results", ["joblib"]),
+    "maps": (small_maps, "`map`: 20 cached maps of 20 items", ["joblib"]),
     "folder": (folder, "filling the cache from 1,000 files", ["joblib"]),
 }
 SYSTEMS = {
