@@ -1,4 +1,4 @@
-"""The figures of tasks on the kept cluster of a real kernel."""
+"""The figures of tasks in a real kernel, above all on its kept cluster."""
 
 import pytest
 from helpers_kernel import running_kernel
@@ -20,7 +20,9 @@ def test_maps_after_a_pause_show_their_figures_too(tmp_path):
     with running_kernel(tmp_path, FIRST_CELL) as kernel:
         for pause_s in (0, 1.5):  # in which the next engine imports matplotlib
             kernel.run(f"time.sleep({pause_s})")
-            shown = kernel.run("parallelz.map(draw, [True, False], n=1, progress=False);")
+            shown = kernel.run(
+                "parallelz.map(draw, [True, False], n=1, progress=False, context='spawn');"
+            )
             assert (shown.text, shown.count("image/png")) == ("", 2)
 
 
@@ -62,7 +64,7 @@ def with_shared_norm(k):
 
 
 @pytest.mark.parametrize(
-    "context", [None, pytest.param("script", marks=pytest.mark.linux(reason="it forks"))]
+    "context", ["spawn", pytest.param(None, marks=pytest.mark.linux(reason="it forks"))]
 )
 def test_tasks_that_reuse_a_figure_save_no_blank_frames(tmp_path, context):
     pytest.importorskip("matplotlib")
@@ -90,7 +92,7 @@ def keep_figures_open(k):
         plt.figure(7)
     return plt.gcf().number
 def run(f, items):
-    print(parallelz.map(f, items, n=1, progress=False))
+    print(parallelz.map(f, items, n=1, progress=False, context="spawn"))
     plt.close("all")
 def new_figures(count):
     return [plt.subplots(figsize=(1, 1))[0] for _ in range(count)]
@@ -134,7 +136,8 @@ def test_a_figure_of_the_cell_is_shown_once_unless_tasks_display_it(tmp_path):
         for displays, count in (False, 1), (True, 4):
             shown = kernel.run(
                 "fig = plt.figure(figsize=(1, 1))\n"
-                f"parallelz.map(redraw, range(3), [{displays}] * 3, n=1, progress=False)\n"
+                f"parallelz.map(redraw, range(3), [{displays}] * 3, n=1, progress=False,"
+                " context='spawn')\n"
                 "plt.close(fig)"
             )
             assert (shown.text, shown.count("image/png")) == ("", count)

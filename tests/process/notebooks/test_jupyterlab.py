@@ -58,6 +58,17 @@ rc[:].apply_sync(time.sleep, 100)
 
 TABLE = "rc.widget()"
 
+MAP = """
+import matplotlib.pyplot as plt
+from tqdm.auto import tqdm
+def survey(k):
+    print("surveying", k)
+    for step in tqdm(range(4), f"site {k}", mininterval=0):
+        time.sleep(100 if (k, step) == (1, 2) else 0)
+    plt.figure(figsize=(2, 1)).add_subplot().plot([0, 1])
+parallelz.map(survey, range(2), n=1)
+"""
+
 
 @pytest.fixture
 def lab(rc: Client, cluster_profile_dir: Path, tmp_path: Path) -> Iterator[Lab]:
@@ -69,7 +80,7 @@ def lab(rc: Client, cluster_profile_dir: Path, tmp_path: Path) -> Iterator[Lab]:
     server = SERVER.format(profile_dir=str(cluster_profile_dir), go=str(tmp_path / "go"))
     notebooks = tmp_path / "notebooks"
     notebooks.mkdir()
-    cells = [server, BARS, SLIDER, FAILING, WAITING, TABLE]
+    cells = [server, BARS, SLIDER, FAILING, WAITING, TABLE, MAP]
     write_notebook(notebooks / "cells.ipynb", [cell.strip() for cell in cells])
     with (
         running_lab(notebooks) as url,
@@ -126,3 +137,20 @@ def test_cells_show_what_engines_do_and_stop_them(lab: Lab, tmp_path: Path) -> N
     lab.wait_for(slider, "the square is 36")
     lab.wait_for(table, "2 engines; tasks: 0 running, 0 queued, 0 waiting")
     lab.page.keep_picture("lab-reloaded")
+
+
+@pytest.mark.linux(reason="only Linux forks a kernel")
+def test_a_map_on_forks_shows_bars_and_figures_and_can_be_stopped(lab: Lab) -> None:
+    pytest.importorskip("matplotlib")
+    connecting, mapping = 0, 6
+    lab.run(connecting)
+    lab.run(mapping)
+    lab.wait_for(mapping, "surveying 1", "site 1: 50%", "1/2")
+    lab.page.wait_for(
+        f"notebook.content.widgets[{mapping}].outputArea.node.querySelector('img')"
+    )
+    lab.do("notebook:interrupt-kernel")
+    lab.wait_for(mapping, "KeyboardInterrupt")
+    assert "new processes" not in lab.output(mapping)
+    lab.wait_idle()
+    lab.page.keep_picture("lab-map")

@@ -222,7 +222,7 @@ def test_a_member_is_found_by_its_new_value(value):
         ("ipykernel", "shell.kernel.comm_manager.comms"),
         ("ipykernel", "shell.kernel.session.send"),
         ("ipykernel", "ipykernel.iostream.OutStream"),
-        ("IPython", "shell.ask_exit"),
+        ("IPython", "shell.display_pub"),
         ("IPython", "shell.events.callbacks"),
         ("matplotlib", "matplotlib._pylab_helpers.Gcf.figs"),
         ("matplotlib_inline", "matplotlib_inline.backend_inline.flush_figures"),

@@ -385,9 +385,8 @@ def test_a_map_in_one_call_shows_its_bar_its_output_and_its_error(notebook: Note
     assert "1 failure" in notebook.displays[-1]["text/html"]
     assert len(shown) == 2  # and no warning
     assert "Arguments of item 1: 0" in "".join(reply["traceback"])
-    notebook.run(
-        "parallelz.parallel_map.cluster.providers.kept_cluster.keeper.stop()"
-    )  # the kernel outlasts this test
+    kept = "parallelz.parallel_map.cluster.providers.kept_cluster"
+    notebook.run(f"from {kept} import keeper; keeper.stop()")  # the kernel outlasts this test
 
 
 @needs_ipython_8
