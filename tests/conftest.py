@@ -421,6 +421,15 @@ def back_end(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     return request.param
 
 
+@pytest.fixture
+def no_cluster(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Fail a test of bare forks if one of its maps has taken a cluster instead."""
+    caplog.set_level("DEBUG", "parallelz.parallel_map")
+    yield
+    messages = [each.getMessage() for each in caplog.get_records("call")]
+    assert not [each for each in messages if "runs on a cluster" in each]
+
+
 @pytest.fixture(autouse=True)
 def nothing_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
     """After each test: no process, thread, shared memory or directory that was not there."""

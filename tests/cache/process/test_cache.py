@@ -18,6 +18,7 @@ import numpy as np
 import pytest
 from helpers_gate import starts_in
 from helpers_systems import KILLED_STATUS
+from helpers_variants import NEEDS_FORKS
 
 import parallelz
 from parallelz import Cache, CannotCache, Client, PerformanceWarning, Reference, RemoteError
@@ -54,6 +55,36 @@ def own_client(rc):
 @pytest.fixture(params=["balanced", "direct"])
 def view(request, lv, dv):
     return lv if request.param == "balanced" else dv
+
+
+@pytest.fixture(
+    params=[
+        "view",
+        pytest.param(parallelz.map, marks=NEEDS_FORKS),
+        pytest.param(parallelz.imap, marks=NEEDS_FORKS),
+    ]
+)
+def cached_map(request, lv, tmp_path, no_cluster):
+    """Return a function that runs a cached map, on the shared cluster or on bare forks."""
+    if request.param == "view":
+        return partial(lv.map_sync, cache=tmp_path)
+    options = {"n": 2, "cache": tmp_path, "progress": False}
+    return lambda *args, **how: [*request.param(*args, **options, **how)]
+
+
+def test_repeated_items_have_results_of_their_own(cached_map, capsys):
+    first = cached_map(stamp, [1, 3, 3])
+    second = cached_map(stamp, iter([3, 0, 1, 3, 3]))
+    assert [second[2], second[0], second[3]] == first
+    assert len(set(second)) == 5
+    assert capsys.readouterr().err == "Found 3 of 5 results of stamp in the cache\n"
+
+
+def test_only_failed_items_run_again(cached_map):
+    check = program("def check(x): return 1 / x, uuid.uuid4()", uuid=uuid)["check"]
+    first, again = (cached_map(check, [1, 0], return_exceptions=True) for _ in range(2))
+    assert first[0] == again[0]
+    assert isinstance(again[1], RemoteError)
 
 
 @pytest.mark.parametrize("name", MAPS)
@@ -135,7 +166,7 @@ def test_results_are_kept_although_nobody_asks_for_them(own_client, tmp_path):
     assert (entry.function, entry.result_count) == ("arange", 2)
 
 
-def test_hits_have_the_classes_of_the_present_program(lv, tmp_path):
+def test_hits_have_the_classes_of_the_present_program(cached_map, capsys):
     source = """
         import dataclasses, enum, numpy
         NOTHING = object()
@@ -150,12 +181,12 @@ def test_hits_have_the_classes_of_the_present_program(lv, tmp_path):
         def f(given):
             return Found((given, Phase.SOLID, NOTHING)), numpy.arange(given.size)
     """
-    for cached_count in (0, 3):
+    for is_hit in (False, True):
         names = program(source)
         items = [names["Given"](size) for size in (1, 2, 10**5)]
-        result = lv.map_async(names["f"], items, cache=tmp_path)
-        assert result.cached_count == cached_count
-        for given, (found, array) in zip(items, result.get(), strict=True):
+        results = cached_map(names["f"], items)
+        assert ("Found 3 of 3" in capsys.readouterr().err) == is_hit
+        for given, (found, array) in zip(items, results, strict=True):
             assert found == names["Found"]((given, names["Phase"].SOLID, names["NOTHING"]))
             assert array.tolist() == [*range(given.size)]
 
@@ -176,10 +207,10 @@ def test_why_names_what_has_changed(rc, lv, tmp_path, capsys):
     assert rc.why(-1).endswith(f"{path} has changed")
 
 
-def test_a_task_runs_again_if_its_output_is_gone(lv, tmp_path):
+def test_a_task_runs_again_if_its_output_is_gone(cached_map, tmp_path):
     path = tmp_path / "output"
     for _ in range(2):
-        lv.map_sync(Path.touch, [path], cache=tmp_path)
+        cached_map(Path.touch, [path])
         path.unlink()  # which fails after a hit
 
 
@@ -193,18 +224,20 @@ def test_many_hits_keep_their_order_and_types(lv, tmp_path):
         assert (result.cached_count, len(result.metadata)) == (cached_count, len(items))
 
 
-def test_a_full_disk_gives_one_warning(lv, tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_bare", [False, pytest.param(True, marks=NEEDS_FORKS)])
+def test_a_full_disk_gives_one_warning(lv, tmp_path, monkeypatch, is_bare):
     def full(*_):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
+    imap = partial(parallelz.imap, n=2, progress=False) if is_bare else lv.imap
     monkeypatch.setattr(storage, "open_fd", full)
     with pytest.warns(PerformanceWarning, match="round are not being cached: No space") as told:
-        assert list(lv.imap(round, range(20), cache=tmp_path)) == [*range(20)]
+        assert list(imap(round, range(20), cache=tmp_path)) == [*range(20)]
     assert len(told) == 1
     assert f"({tmp_path})" in str(told[0].message)
 
 
-def test_a_result_that_cannot_be_loaded_keeps_no_other_out_of_the_cache(lv, tmp_path):
+def test_a_result_that_cannot_be_loaded_keeps_no_other_out_of_the_cache(cached_map, tmp_path):
     source = """
         class Refusal(Exception):
             def __init__(self, code, reason):  # pickle passes only one argument
@@ -214,7 +247,7 @@ def test_a_result_that_cannot_be_loaded_keeps_no_other_out_of_the_cache(lv, tmp_
     """
     look_up = program(source)["look_up"]
     with pytest.warns(PerformanceWarning, match="not being cached"):
-        lv.map_sync(look_up, range(100), cache=tmp_path, return_exceptions=True)
+        cached_map(look_up, range(100), return_exceptions=True)
     assert [each.result_count for each in Cache(tmp_path).list()] == [95]
 
 
@@ -350,7 +383,7 @@ def test_dropped_parts_of_a_split_map_are_stored(lv, tmp_path):
     assert [each[0] for each in values] == list(range(20))
 
 
-def test_many_small_results_arrive_in_order_and_writable_beside_cached_ones(tmp_path):
+def test_many_small_results_arrive_in_order_and_writable_beside_cached_ones(back_end, tmp_path):
     row = program("def row(k): return k, np.full(2, k)", np=np)["row"]
     for items in (range(0, 3000, 7), range(3000)):
         found = parallelz.map(row, items, n=2, cache=tmp_path, progress=False)

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 import pkgutil
 import random
+import re
 import shutil
 import subprocess
 import sys
 import textwrap
 import warnings
+from contextlib import redirect_stderr
 from pathlib import Path
 
 import numpy as np
 import pytest
-from helpers_variants import extended
+from helpers_variants import BARE, extended
 
+import parallelz
 from parallelz import Cache, Client, PerformanceWarning
 from parallelz.cache.watching.file_events import HASHED_BYTES_MAX
 from parallelz.client.cache import surroundings
@@ -49,6 +53,8 @@ def function(source, **names):
 class Project:
     """A working directory of the client and of the engines, with a cache inside."""
 
+    told_by_two_maps = 1  # a client gives each warning once
+
     def __init__(self, client, monkeypatch):
         self.client, self._monkeypatch = client, monkeypatch
         self.told = ""  # the warnings so far
@@ -62,10 +68,28 @@ class Project:
         with warnings.catch_warnings(
             record=True, action="always", category=PerformanceWarning
         ) as told:
-            result = self.client.load_balanced_view().map_async(f, items, cache="cache")
-            values = result.get()
+            outcome = self._map(f, items)
         self.told += "".join(f"{each.message}\n" for each in told)
-        return values, result.cached_count
+        return outcome
+
+    def _map(self, f, items):
+        result = self.client.load_balanced_view().map_async(f, items, cache="cache")
+        return result.get(), result.cached_count
+
+
+class BareProject(Project):
+    """The same for `parallelz.map` on bare forks, which needs no client."""
+
+    told_by_two_maps = 2
+
+    def enter(self, folder):
+        self._monkeypatch.chdir(folder)
+
+    def _map(self, f, items):
+        with redirect_stderr(io.StringIO()) as said:
+            values = parallelz.map(f, items, n=2, cache="cache", progress=False)
+        found = re.search(r"Found (\d+) of", said.getvalue())
+        return values, int(found[1]) if found else 0
 
 
 def fake_laptop(monkeypatch):
@@ -76,15 +100,25 @@ def fake_laptop(monkeypatch):
 
 
 only_shared = pytest.mark.parametrize("project", ["shared"], indirect=True)
+only_local = pytest.mark.parametrize("project", ["shared", BARE], indirect=True)
+only_engines = pytest.mark.parametrize(
+    "project", ["shared", *extended("remote")], indirect=True
+)
 only_remote = pytest.mark.parametrize("project", ["remote"], indirect=True)
 
 
-@pytest.fixture(params=["shared", *extended("remote")])
+@pytest.fixture(params=["shared", BARE, *extended("remote")])
 def project(rc, tmp_path, monkeypatch, request):
+    (tmp_path / "project").mkdir()
+    if request.param == "bare":
+        request.getfixturevalue("no_cluster")
+        made = BareProject(None, monkeypatch)
+        made.enter(tmp_path / "project")
+        yield made
+        return
     if request.param == "remote":
         fake_laptop(monkeypatch)
     before = rc[:].apply_sync(os.getcwd)[0]
-    (tmp_path / "project").mkdir()
     with Client(rc.connection.origin) as client:
         made = Project(client, monkeypatch)
         made.enter(tmp_path / "project")
@@ -186,7 +220,8 @@ def test_only_the_item_of_a_changed_file_runs_again_and_why_names_it(project, so
     write("in/0.txt", 9)
     write("in/2.txt", 2)
     assert project.run(f, range(3)) == (["9", "1", "2"], 2)
-    assert project.client.why(-1).endswith(f"not in the cache: in{os.sep}0.txt has changed")
+    if project.client is not None:
+        assert project.client.why(-1).endswith(f"not in the cache: in{os.sep}0.txt has changed")
     write("in/0.txt", 0)
     assert project.run(f, range(3)) == (["0", "1", "2"], 3)
     assert [each.result_count for each in Cache("cache").list()] == [3]
@@ -270,7 +305,7 @@ def f(name):
 
 
 @pytest.mark.extended
-@only_shared
+@only_local
 @pytest.mark.parametrize(
     ("image", "level", "cached_count"),
     [
@@ -369,7 +404,7 @@ def test_a_program_in_the_working_directory_is_not_stored(project):
     for text in "12":
         write("input", text)
         assert project.run(f, [0]) == ([text], 0)
-    assert project.told.count("Run it in a folder of its own") == 1
+    assert project.told.count("Run it in a folder of its own") == project.told_by_two_maps
 
 
 @pytest.mark.posix(reason="it runs a Bourne shell")
@@ -412,7 +447,8 @@ def test_a_hit_of_a_program_says_once_what_was_compared(project, line, compared)
         assert project.run(f, [1, 2])[1] == 0
         assert not project.told
         assert [project.run(f, [1, 2])[1] for _ in range(2)] == [2, 2]
-    assert project.told.count(f"it has compared {compared}.") == project.told.count("\n") == 1
+    count = project.told.count(f"it has compared {compared}.")
+    assert count == project.told.count("\n") == project.told_by_two_maps
 
 
 @pytest.mark.posix(reason="it runs a Bourne shell")
@@ -470,7 +506,7 @@ def test_a_task_that_changes_its_input_is_not_stored(project):
     f = function("def f(p): p.write_text(p.read_text() + '+')")
     write("count", "")
     assert [project.run(f, [Path("count")])[1] for _ in range(2)] == [0, 0]
-    assert project.told.count("count changed while they ran") == 1
+    assert project.told.count("count changed while they ran") == project.told_by_two_maps
 
 
 def test_only_the_folders_of_packages_are_ignored_among_settings_and_caches(tmp_path):
@@ -479,6 +515,7 @@ def test_only_the_folders_of_packages_are_ignored_among_settings_and_caches(tmp_
     assert [here.is_ignored(f"/home/u/{name}") for name in names] == [False, False, True, True]
 
 
+@only_engines
 def test_a_seeded_function_of_a_library_depends_on_the_file_that_it_finds(project):
     view = project.client.load_balanced_view(seed=1, cache="cache")
     for rows in ([1, 2], [3, 4, 5]):
@@ -535,6 +572,7 @@ def module(project, monkeypatch, request):
 
 
 @pytest.mark.filterwarnings("ignore:f uses what your program has changed in a module")
+@only_engines
 def test_a_module_variable_that_engines_do_not_have_is_named(project, module):
     lab = module("import math\nN = math.floor(1.5)\ndef f(x): return x * N")
     assert [project.run(lab.f, [1]) for _ in range(2)] == [([1], 0), ([1], 1)]
@@ -587,6 +625,16 @@ def test_data_that_an_object_keeps_counts_for_later_tasks(project, keeper):
     assert values == ["new"] * 9 if "cached_property" in keeper else "disagree" in project.told
 
 
+@pytest.mark.parametrize("keeper", KEEPERS)
+@pytest.mark.parametrize("project", [BARE], indirect=True)
+def test_new_workers_repeat_all_items_after_an_edit_of_kept_data(project, keeper):
+    read = "def read(): return open('%d' % len('')).read()"
+    f = function(f"{read}\n{keeper}\na = A()\nf = lambda _: a.load()")
+    for text in ("old", "new"):
+        write("0", text)
+        assert [project.run(f, range(9)) for _ in range(2)] == [([text] * 9, k) for k in (0, 9)]
+
+
 def test_an_attribute_that_each_task_replaces_keeps_no_earlier_file(project):
     source = "class A:\n def load(s, n): s.d = open(f'{n}').read()\na = A()"
     f = function(f"{source}\nf = lambda n: a.load(n) or a.d")
@@ -605,6 +653,7 @@ def test_a_memoized_loader_follows_each_change_of_its_file(project):
         assert [project.run(f, range(8))[0] for _ in range(2)] == [[text] * 8] * 2
 
 
+@only_engines
 def test_a_memo_that_other_tasks_have_filled_is_cleared(project, module):
     lab = module("import functools\n@functools.cache\ndef f(n): return open(f'{n}').read()")
     write("0", "old")
@@ -613,7 +662,7 @@ def test_a_memo_that_other_tasks_have_filled_is_cleared(project, module):
     assert project.run(lab.f, [0]) == (["new"], 0)
 
 
-@only_shared
+@only_local
 def test_a_large_file_is_read_once_even_after_a_copy(project, monkeypatch):
     with open("large", "wb") as file:
         file.truncate(HASHED_BYTES_MAX // 32)
@@ -721,6 +770,7 @@ def model(project):
 
 
 @pytest.mark.parametrize("way", LOADERS)
+@only_engines
 def test_a_module_that_is_loaded_by_name_counts_in_later_maps_too(project, model, way):
     source = "import functools, pickle, pkgutil, pydoc, runpy\n@functools.cache\n"
     source += f"def load(): return {LOADERS[way]}()\n"
@@ -773,7 +823,7 @@ def test_a_module_may_have_streams_and_computed_imports(tmp_path):
     assert first == second
 
 
-@only_shared
+@only_local
 def test_a_function_imports_a_module_from_a_package(project, monkeypatch):
     write("elsewhere/bare_lab/model.py", "N = 5")
     monkeypatch.syspath_prepend(os.path.abspath("elsewhere"))

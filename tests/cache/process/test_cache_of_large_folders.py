@@ -4,12 +4,19 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from helpers_variants import BARE
 
+import parallelz
 from parallelz.serialize.fingerprints.uses import Surroundings
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 ITEM_COUNT = 200
+
+
+@pytest.fixture(params=["view", BARE])
+def imap(request, lv, no_cluster):
+    return lv.imap if request.param == "view" else partial(parallelz.imap, n=2, progress=False)
 
 
 @pytest.fixture
@@ -20,7 +27,7 @@ def folder(tmp_path):
     return folder
 
 
-def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch):
+def test_listings_are_far_fewer_than_items(imap, tmp_path, folder, monkeypatch):
     def read(folder: Path, k: int) -> int:
         return int((folder / f"{k}.txt").read_text())
 
@@ -31,12 +38,12 @@ def test_listings_are_far_fewer_than_items(lv, tmp_path, folder, monkeypatch):
     monkeypatch.setattr(Surroundings, "files_in", files_in)
     for _ in ("stores", "finds"):
         listed = []
-        results = lv.imap(partial(read, folder), range(ITEM_COUNT), cache=tmp_path / "cache")
+        results = imap(partial(read, folder), range(ITEM_COUNT), cache=tmp_path / "cache")
         assert [*results] == [*range(ITEM_COUNT)]
         assert 0 < len(listed) < ITEM_COUNT / 2
 
 
-def test_a_generator_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, capsys):
+def test_a_generator_may_edit_the_folder_of_its_next_item(imap, tmp_path, folder, capsys):
     def name(folder: Path, _: int) -> str:
         return folder.name
 
@@ -47,7 +54,7 @@ def test_a_generator_may_edit_the_folder_of_its_next_item(lv, tmp_path, folder, 
         yield folder
 
     for edits in (False, True):
-        list(lv.imap(name, folders(edits=edits), range(2), cache=tmp_path / "cache"))
+        list(imap(name, folders(edits=edits), range(2), cache=tmp_path / "cache"))
     assert "Found 1 of 2 results" in capsys.readouterr().err
 
 

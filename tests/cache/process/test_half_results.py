@@ -88,8 +88,12 @@ def result_after_signal(folder, source, number, task_count):
 
 
 @pytest.mark.posix(reason="it signals a process group")
-@pytest.mark.parametrize("context", [None, "threads", "spawn"])
-def test_a_task_that_catches_ctrl_c_runs_again(tmp_path, context):
+@pytest.mark.parametrize(
+    ("back_end", "context"),
+    [("bare", None), ("cluster", None), ("cluster", "threads"), ("cluster", "spawn")],
+    indirect=["back_end"],
+)
+def test_a_task_that_catches_ctrl_c_runs_again(tmp_path, back_end, context):
     call = f"print(parallelz.map(train, [0], n=1, cache='c', progress=False, {context=}))"
     assert result_after_signal(tmp_path, TRAINING + call, signal.SIGINT, 1) == "['whole']"
 
@@ -165,3 +169,24 @@ def test_a_task_whose_handler_returns_when_its_job_ends_is_not_stored(tmp_path):
         view = rc.load_balanced_view(cache=tmp_path / "cache")
         with pytest.warns(PerformanceWarning, match="returned after it was told to stop"):
             assert view.map_async(train, [0]).get() == ["half"]
+
+
+@pytest.mark.forks
+@pytest.mark.posix(reason="it sends signals")
+def test_a_signal_that_only_the_worker_gets_stores_no_half_result(back_end, tmp_path):
+    source = """
+import signal, time
+def train(name):
+    if name:
+        number = signal.Signals[name]
+        before = signal.signal(number, lambda *_: None)
+        signal.raise_signal(number)
+        signal.signal(number, before)
+    return time.time_ns()
+"""
+    train, names = defined(source)["train"], ["", "SIGTERM", "SIGUSR1", "", "SIGINT", ""]
+    runs = []
+    for _ in range(2):
+        with pytest.warns(PerformanceWarning, match="returned after it was told to stop"):
+            runs.append(parallelz.map(train, names, n=1, cache=tmp_path, progress=False))
+    assert [first != again for first, again in zip(*runs, strict=True)] == [*map(bool, names)]

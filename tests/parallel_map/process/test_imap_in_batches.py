@@ -4,7 +4,6 @@ import functools
 import gzip
 import itertools
 import os
-import threading
 import time
 
 import numpy as np
@@ -13,7 +12,7 @@ import pytest
 import parallelz
 from parallelz.client.maps import imap
 from parallelz.client.maps.spare_items import is_fixed, spare_count
-from parallelz.parallel_map import slow_maps
+from parallelz.parallel_map import slow_maps, window
 from parallelz.system.unsharing.files import OpenFiles
 
 pytestmark = pytest.mark.process
@@ -22,18 +21,11 @@ needs_pread = pytest.mark.skipif(not hasattr(os, "pread"), reason="files are rea
 quiet_imap = functools.partial(parallelz.imap, n=2, progress=False)
 
 
-@pytest.fixture(scope="module")
-def client(tmp_path_factory):
-    with parallelz.Cluster(n=2, store="none", profile_dir=tmp_path_factory.mktemp("p")) as rc:
-        yield rc
-
-
 @pytest.fixture
-def quick_tasks(client, monkeypatch):
-    """Run maps on the module's cluster, where all tasks count as quick on any machine."""
+def quick_tasks(bare_or_block, monkeypatch):
+    """Let all tasks count as quick, on any machine."""
     monkeypatch.setattr(imap, "STEP_S", 1e6)
-    with parallelz.using(client):
-        yield
+    monkeypatch.setattr(window, "STEP_S", 1e6)
 
 
 @pytest.fixture
@@ -104,10 +96,15 @@ def test_a_loop_that_feeds_its_file_gets_all_lines(numbers):
     assert visited == [*range(2300)]
 
 
+class Unpicklable:  # unlike a lock, which forks have inherited
+    def __reduce__(self):
+        raise TypeError("it stays here")
+
+
 @pytest.mark.usefixtures("quick_tasks")
 @pytest.mark.parametrize("chunksize", [None, 64])
 @pytest.mark.parametrize(
-    ("bad", "error"), [("x", ValueError), (threading.Lock(), parallelz.SerializationError)]
+    ("bad", "error"), [("x", ValueError), (Unpicklable(), parallelz.SerializationError)]
 )
 def test_an_error_comes_at_its_item(chunksize, bad, error):
     found = []
@@ -137,6 +134,7 @@ def test_a_loop_may_leave_in_the_last_chunk():
 
 @needs_forks
 @pytest.mark.forks
+@pytest.mark.usefixtures("back_end")
 def test_files_are_flushed_once_for_each_chunk_and_before_later_tasks(tmp_path, monkeypatch):
     def is_written(k):
         return k < 900 or f"{k - 900}\n" in (tmp_path / "done.txt").read_text()
@@ -153,6 +151,7 @@ def test_files_are_flushed_once_for_each_chunk_and_before_later_tasks(tmp_path, 
 
 @needs_forks
 @pytest.mark.forks
+@pytest.mark.usefixtures("back_end")
 def test_lines_stay_whole_if_both_the_loop_and_its_tasks_write_them(tmp_path):
     with (path := tmp_path / "log.txt").open("a") as log:
         for _ in quiet_imap(lambda _: print("task", file=log), range(60), chunksize=20, n=1):
@@ -182,19 +181,19 @@ def test_chunks_are_suggested_only_if_they_will_pay(samples, is_told):
     assert bool(told) == is_told
 
 
-def test_short_tasks_of_a_generator_get_the_advice(client, monkeypatch, capsys):
+def test_short_tasks_of_a_generator_get_the_advice(bare_or_block, monkeypatch, capsys):
     monkeypatch.setattr(slow_maps, "_topics", set())
     monkeypatch.setattr(slow_maps, "SLOW_S", 0.0)
     monkeypatch.setattr(slow_maps, "WAITING_SHARE_MIN", 0.0)
-    with parallelz.using(client):
-        for _ in quiet_imap(abs, (k for k in range(50_000))):
-            if slow_maps._topics:
-                break
+    for _ in quiet_imap(abs, (k for k in range(50_000))):
+        if slow_maps._topics:
+            break
     assert "Pass chunksize=100" in capsys.readouterr().err
 
 
 @needs_forks
 @pytest.mark.forks
+@pytest.mark.usefixtures("back_end")
 def test_lines_are_whole_already_before_a_task_writes_its_first(tmp_path):
     with (path := tmp_path / "log.txt").open("a") as log:
         for _ in quiet_imap(lambda k: k < 0 and log.write("rare\n"), range(9), chunksize=9):

@@ -3,23 +3,19 @@
 import itertools
 
 import pytest
+from helpers_variants import BARE
 
 import parallelz
 
-pytestmark = pytest.mark.process
-contexts = pytest.mark.parametrize("context", [None, "threads"])
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.parametrize("bare_or_block", [BARE, "block", "threads"], indirect=True),
+]
 
 
-@pytest.fixture(scope="module")
-def client(tmp_path_factory):
-    with parallelz.Cluster(n=2, store="none", profile_dir=tmp_path_factory.mktemp("p")) as rc:
-        yield rc
-
-
-@pytest.fixture(autouse=True)
-def _on_one_cluster(client):
-    with parallelz.using(client):
-        yield
+@pytest.fixture
+def context(bare_or_block):
+    return "threads" if bare_or_block == "threads" else None
 
 
 def crawl(function, input_of=lambda todo: [todo], root_count=1, **options):
@@ -31,7 +27,6 @@ def crawl(function, input_of=lambda todo: [todo], root_count=1, **options):
     return found
 
 
-@contexts
 @pytest.mark.parametrize("root_count", [1, 3])
 @pytest.mark.parametrize("ordered", [True, False])
 @pytest.mark.parametrize(
@@ -45,11 +40,10 @@ def test_all_items_run(context, root_count, ordered, input_of):
 
 
 @pytest.mark.parametrize("root_count", [1, 6])
-def test_a_short_chunk_does_not_end_the_list(root_count):
-    assert crawl(abs, root_count=root_count, chunksize=4) == [*range(30)]
+def test_a_short_chunk_does_not_end_the_list(context, root_count):
+    assert crawl(abs, root_count=root_count, chunksize=4, context=context) == [*range(30)]
 
 
-@contexts
 def test_new_items_keep_their_random_numbers_and_cached_results(context, tmp_path):
     def draw(_):
         return parallelz.rng().random()
@@ -59,14 +53,12 @@ def test_new_items_keep_their_random_numbers_and_cached_results(context, tmp_pat
         assert crawl(draw, seed=1, context=context, cache=tmp_path) == expected
 
 
-@contexts
 def test_an_error_has_the_number_of_its_item(context):
     with pytest.raises(ZeroDivisionError) as raised:
         crawl(lambda k: 1 / (k - 7), context=context)
     assert "item 7" in " ".join(raised.value.__notes__)
 
 
-@contexts
 def test_it_warns_if_another_input_cannot_go_on(context):
     with pytest.warns(parallelz.CorrectnessWarning, match="has grown"):
         assert crawl(max, lambda k: [itertools.count(), k], context=context) == [0]

@@ -16,6 +16,7 @@ from parallelz.client.maps import backlog
 from parallelz.client.results import progress
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.parallel_map import finished, start_notice
+from parallelz.parallel_map.bare import lazy_run
 from parallelz.parallel_map.cluster.providers import kept_cluster
 from parallelz.parallel_map.map_call import default_cluster_options
 
@@ -24,9 +25,8 @@ quiet_imap = functools.partial(parallelz.imap, progress=False)
 
 
 @pytest.fixture(scope="module")
-def client(tmp_path_factory):
-    with parallelz.Cluster(n=2, store="none", profile_dir=tmp_path_factory.mktemp("p")) as rc:
-        yield rc
+def client(block_client):
+    return block_client
 
 
 def test_a_loop_of_maps_shows_three_bars_and_those_that_last(monkeypatch, capsys):
@@ -72,7 +72,7 @@ def test_the_kept_cluster_forks_its_replacements_without_any_library(monkeypatch
 @pytest.mark.process
 @pytest.mark.parametrize(("item_bytes", "result_bytes"), [(50_000, 0), (0, 50_000)])
 def test_imap_passes_a_slow_item_until_memory_is_full(
-    client, tmp_path, monkeypatch, item_bytes, result_bytes
+    bare_or_block, tmp_path, monkeypatch, item_bytes, result_bytes
 ):
     def fit(number, _):
         (tmp_path / str(number)).touch()
@@ -81,9 +81,10 @@ def test_imap_passes_a_slow_item_until_memory_is_full(
         time.sleep(0 if number else 0.5)  # so that a map without a limit would go further
         return number, bytes(result_bytes)
 
-    monkeypatch.setattr(backlog, "BYTES_MAX", 1_000_000)
+    for module in (backlog, lazy_run):
+        monkeypatch.setattr(module, "WAITING_BYTES_MAX", 1_000_000)
     items = itertools.repeat(bytes(item_bytes))
-    with parallelz.using(client), quiet_imap(fit, itertools.count(), items) as results:
+    with quiet_imap(fit, itertools.count(), items, n=2) as results:
         next(results)
         assert 20 <= len(os.listdir(tmp_path)) <= 30
         assert [number for number, _ in itertools.islice(results, 40)] == [*range(1, 41)]
@@ -104,16 +105,15 @@ def drained(items):
         lambda todo: iter(lambda: todo.pop(0) if todo else None, None),
     ],
 )
-def test_a_slow_item_does_not_drain_an_input_that_the_loop_feeds(client, input_of):
+def test_a_slow_item_does_not_drain_an_input_that_the_loop_feeds(bare_or_block, input_of):
     def visit(page):
         time.sleep(0 if page else 0.5)
         return page
 
     todo, visited = [*range(20)], []
-    with parallelz.using(client):
-        for page in quiet_imap(visit, input_of(todo)):
-            visited.append(page)
-            todo += [] if page else [20, 21]
+    for page in quiet_imap(visit, input_of(todo), n=2):
+        visited.append(page)
+        todo += [] if page else [20, 21]
     assert visited == [*range(22)]
 
 
@@ -177,10 +177,10 @@ def test_a_prompt_keeps_finished_results(client, monkeypatch):
 def test_collecting_survives_one_ctrl_c(client, monkeypatch, presses, results):
     take = AsyncMapResult._take_finished
 
-    def take_slowly(result):
+    def take_slowly(*arguments):
         for _ in range(presses):
             signal.raise_signal(signal.SIGINT)
-        return take(result)
+        return take(*arguments)
 
     monkeypatch.setattr(AsyncMapResult, "_take_finished", take_slowly)
     with parallelz.using(client), pytest.raises(KeyboardInterrupt) as raised:

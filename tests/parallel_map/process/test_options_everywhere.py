@@ -161,6 +161,16 @@ def stored_results(run, tmp_path, **_):
     assert first == second
 
 
+@row("compute", "accept")
+def only_a_look(run, tmp_path, **_):
+    if run.method == "imap":
+        with pytest.raises(TypeError, match=r"Only parallelz\.map"):
+            run(abs, [1], compute=False)
+        return
+    run(abs, [-1], cache=tmp_path)
+    assert parallelz.map(abs, [-2, -1], cache=tmp_path, compute=False, **run.options) == {1: 1}
+
+
 @row("check")
 def second_opinion(run, **_):
     if run.method == "imap":
@@ -240,18 +250,16 @@ def test_each_option_has_a_row_and_a_type():
     }
     options = named | {*flags_of(LoadBalancedView)} - map_call._NOT_FOR_ONE_CALL
     assert options == {name for names in ROWS for name in names}
-    in_overloads = {"return_exceptions", "check", "ordered"}
+    in_overloads = {"return_exceptions", "check", "compute", "accept", "ordered"}
     assert options == map_call.Options.__optional_keys__ | in_overloads
 
 
 def cases():
-    """`imap` shares the code that starts workers, so it is mostly tried where none start."""
+    """`imap` shares the code that starts workers, so it is mostly tried where that is cheap."""
     for kind in KINDS:
         name, marks = (kind, ()) if isinstance(kind, str) else (kind.values[0], kind.marks)
         for options, probe in ROWS.items():
-            has_imap = name in ("using", "threads") or (
-                options == ("ordered",) and name != "bare forks"
-            )
+            has_imap = name in ("bare forks", "using", "threads") or options == ("ordered",)
             for method in ("map", "imap") if has_imap else ("map",):
                 label = f"{options[0]}-{name.replace(' ', '_')}-{method}"
                 yield pytest.param(probe, name, method, marks=marks, id=label)

@@ -17,7 +17,8 @@ import numpy as np
 import pytest
 
 import parallelz
-from parallelz.parallel_map.threads import crew, display, run
+from parallelz.parallel_map import window
+from parallelz.parallel_map.threads import crew, display
 from parallelz.parallel_map.threads.items import Items
 from parallelz.system.machine.cores import cores
 
@@ -361,12 +362,12 @@ def test_a_slow_input_does_not_hold_up_results():
 
     def arrivals():
         for number in itertools.count():
-            time.sleep(2 * run.SLOW_INPUT_S)
+            time.sleep(2 * window.SLOW_INPUT_S)
             yield read.append(number)
 
     with timap(bool, arrivals(), n=100) as results:
         next(results)
-    assert len(read) < 100 * run.AHEAD_PER_THREAD
+    assert len(read) < 100 * window.AHEAD_PER_WORKER
 
 
 def test_a_generator_that_refills_its_item_is_safe_in_map_and_warned_of_in_imap():
