@@ -1,6 +1,7 @@
 """What the engines of a `Cluster` clean up when it stops, and what they leave alone."""
 
 import gzip
+import logging
 import zipfile
 
 import pytest
@@ -45,3 +46,28 @@ def test_only_the_handlers_and_files_of_tasks_are_finished(tmp_path, monkeypatch
         assert plots.read("first") == b"plot"
     assert (tmp_path / "result").read_text() == "good"
     assert (tmp_path / "module.zip").read_bytes() == b""
+
+
+SLOW_CELL = """
+import atexit, os, time
+@atexit.register
+def save():
+    while not os.path.exists("announced"):
+        time.sleep(0.02)
+    os.rename("announced", "saved")
+"""
+
+
+def test_the_wait_for_a_slow_handler_is_announced(tmp_path, monkeypatch):
+    def note(record: logging.LogRecord) -> bool:
+        if "Waiting for an exit handler" in record.getMessage():
+            (tmp_path / "announced").touch()
+        return True
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(logging.getLogger("parallelz.launch.local.engines"), "filters", [note])
+    config = {"Cluster": {"stop_grace_s": 30}}
+    with Cluster(1, profile_dir=tmp_path / "profile", store="none", config=config) as rc:
+        rc[0].execute(SLOW_CELL, block=True)
+    assert (tmp_path / "saved").exists()
+    assert not [*tmp_path.rglob("*.exiting")]

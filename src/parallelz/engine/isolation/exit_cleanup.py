@@ -8,15 +8,19 @@ delete its folders.
 from __future__ import annotations
 
 import atexit
+import contextlib
 import io
 import logging
+import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import wraps
+from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from parallelz.serialize.modules.files import is_own_frame
+from parallelz.settings import EXITING_SUFFIX
 from parallelz.system.processes.forks import own_frames
 from parallelz.system.python import internals
 from parallelz.system.python.named_classes import imported
@@ -59,18 +63,35 @@ class ExitCleanup:
 
         vars(atexit).update(register=record, unregister=forget)
 
-    def run(self, variables: Mapping[str, object]) -> None:
+    def run(self, variables: Mapping[str, object], log_dir: Path | None) -> None:
         """Call the handlers, and then close the files among the engine's `variables`."""
         if not self.is_enabled:
             return
+        if self._handlers:
+            with _marked_as_exiting(log_dir):
+                self._call_handlers()
+        for file in reversed(_files_of_tasks(variables)):  # wrappers before their files
+            close_if_appending(file)
+
+    def _call_handlers(self) -> None:
         while self._handlers:
             call, args, kwargs = self._handlers.pop()
             try:
                 call(*args, **kwargs)
             except BaseException:
                 logger.exception("! an exit handler of a task has raised an error")
-        for file in reversed(_files_of_tasks(variables)):  # wrappers before their files
-            close_if_appending(file)
+
+
+@contextlib.contextmanager
+def _marked_as_exiting(log_dir: Path | None) -> Iterator[None]:
+    """Let the launcher see why it waits. The engine's connection has ended by now."""
+    with contextlib.ExitStack() as stack:
+        if log_dir is not None:
+            mark = log_dir / f"{os.getpid()}{EXITING_SUFFIX}"
+            with contextlib.suppress(OSError):  # the handlers matter more
+                mark.touch()
+                stack.callback(mark.unlink, missing_ok=True)
+        yield
 
 
 def _is_user_code_outside_import(frame: FrameType) -> bool:
