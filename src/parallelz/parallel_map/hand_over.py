@@ -92,5 +92,8 @@ def _beside_files(batch: Batch, files: OpenFiles | None, *, may_write: bool) -> 
                 files.resume()
         else:
             yield batch
+    except GeneratorExit:
+        files.lost_writes.is_loop_left = True
+        raise
     finally:
         files.resume()

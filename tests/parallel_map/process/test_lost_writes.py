@@ -6,11 +6,13 @@ import contextlib
 import ctypes
 import functools
 import sqlite3
+import time
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from helpers_site import wait_until
 
 import parallelz
 
@@ -43,6 +45,44 @@ def test_uncommitted_rows_are_refused_unless_a_filter_names_them(fits, journal) 
         run(insert, [7])
     warnings.filterwarnings("ignore", "a task has changed")
     assert run(insert, [7]) == [1]
+
+
+def left_early(f):
+    results = parallelz.imap(f, range(99), n=1, chunksize=1, progress=False)
+    assert [next(results), next(results)] == [0, 1]
+    return results
+
+
+def never_committing(fits):
+    def insert(star):
+        fits.execute("INSERT INTO fits VALUES (?)", [star])
+        return star
+
+    return insert
+
+
+def test_an_imap_that_is_closed_early_raises_for_lost_rows(fits) -> None:
+    with pytest.raises(parallelz.UnsafeMap, match="are lost"):
+        left_early(never_committing(fits)).close()
+    with (
+        pytest.raises(parallelz.UnsafeMap, match="are lost"),
+        left_early(never_committing(fits)),
+    ):
+        pass
+
+
+def test_a_transaction_that_break_interrupts_is_no_loss(fits, tmp_path: Path) -> None:
+    def insert(star):
+        fits.execute("INSERT INTO fits VALUES (?)", [star])
+        if star == 2:
+            (tmp_path / "waits").touch()
+            time.sleep(600)
+        fits.commit()
+        return star
+
+    with left_early(insert):
+        wait_until((tmp_path / "waits").exists)
+    assert fits.execute("SELECT star FROM fits").fetchall() == [(0,), (1,)]
 
 
 def test_late_commits_and_scratch_tables_lose_nothing(fits) -> None:
