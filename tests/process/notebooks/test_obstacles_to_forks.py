@@ -62,7 +62,7 @@ def own_kernel(tmp_path):
     [
         ("thread()", "the thread 'poller' runs in the kernel"),
         ("socket.socket(type=socket.SOCK_DGRAM)", "the kernel has an open connection"),
-        ("program('import sys; sys.stdin.read()')", "pipes to and from a subprocess"),
+        ("program('import sys; sys.stdin.read()')", "a pipe to a subprocess"),
         (
             f"program({SERVER!r}) as server,"
             " socket.create_connection(('127.0.0.1', int(server.stdout.readline())))",
@@ -130,6 +130,40 @@ with open("locked", "w") as file:
     obstacle(is_lazy=True)
 """)
     assert shown.text == "none\nthe kernel has locked a file\n"
+
+
+def test_the_input_of_a_subprocess_counts_only_for_an_imap(kernel):
+    shown = kernel.run("""
+with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
+    obstacle()
+    obstacle(is_lazy=True)
+""")
+    assert shown.text == "none\nthe kernel has a pipe to a subprocess\n"
+
+
+def test_a_socket_counts_although_c_code_has_left_it_inheritable(kernel):
+    shown = kernel.run("""
+with socket.socket(type=socket.SOCK_DGRAM) as opened:
+    opened.set_inheritable(True)
+    obstacle()
+""")
+    assert shown.text == "the kernel has an open connection\n"
+
+
+def test_the_connection_to_a_fake_journal_of_systemd_does_not_count(kernel):
+    shown = kernel.run("""
+from unittest import mock
+code = "import socket; s = socket.socket(socket.AF_UNIX); s.bind('log'); s.listen()"
+code += "; print(flush=True); s.accept()[0].recv(1)"
+with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as journal:
+    journal.stdout.readline()
+    with socket.socket(socket.AF_UNIX) as log:
+        log.connect("log")
+        obstacle()
+        with mock.patch("parallelz.system.unsharing.kernel._JOURNAL", "log"):
+            obstacle()
+""")
+    assert shown.text == "the kernel has an open connection\nnone\n"
 
 
 def test_a_compiled_library_of_the_user_counts_if_it_has_a_random_state(kernel):

@@ -12,7 +12,7 @@ from parallelz.system.processes.forks import open_descriptors
 from parallelz.system.python.named_classes import imported, instances
 from parallelz.system.unsharing.connections import connections_among
 from parallelz.system.unsharing.descriptors import OpenDescriptor, channels_among
-from parallelz.system.unsharing.kernel import incoming_among
+from parallelz.system.unsharing.kernel import sockets_of_kernel
 
 _PROGRAM, _PIPE = "subprocess.Popen", "multiprocessing.connection.Connection"
 _RECONNECTING = {
@@ -23,18 +23,19 @@ _RECONNECTING = {
 """The connections in the pools of HTTP clients, with the attributes that have their sockets."""
 
 
-def lost_connection(*, are_shared: bool) -> str:
+def lost_connection(*, are_shared: bool, is_lazy: bool) -> str:
     """Describe such a socket or pipe, or return "".
 
-    HTTP clients connect again, unless their connections `are_shared` with the forks.
+    HTTP clients connect again, unless their connections `are_shared` with the forks. The
+    forks of a map that `is_lazy` may live on, and keep a subprocess from the end of its input.
     """
     channels = channels_among(open_descriptors())
     sockets = [*connections_among(channels, []), *filter(_is_udp, channels)]
-    outgoing = {each.fd for each in sockets} - {each.fd for each in incoming_among(channels)}
+    outgoing = {each.fd for each in sockets} - {each.fd for each in sockets_of_kernel(channels)}
     if not (outgoing or descendants.may_have_child()):
         return ""
     inodes = frozenset(each.status.st_ino for each in channels)
-    return _search_owners(frozenset(outgoing), inodes, are_shared=are_shared)
+    return _search_owners(frozenset(outgoing), inodes, are_shared=are_shared, is_lazy=is_lazy)
 
 
 def _is_udp(channel: OpenDescriptor) -> bool:
@@ -45,7 +46,9 @@ def _is_udp(channel: OpenDescriptor) -> bool:
 
 
 @lru_cache(maxsize=1)
-def _search_owners(outgoing: frozenset[int], _inodes: object, *, are_shared: bool) -> str:
+def _search_owners(
+    outgoing: frozenset[int], _inodes: object, *, are_shared: bool, is_lazy: bool
+) -> str:
     """Search all objects. That is slow, so it is repeated only if a pipe or socket is new."""
     kinds, objects = imported(_PROGRAM, _PIPE, *_RECONNECTING), tracked_objects()
     wanted = {kind for kind in {*map(type, objects)} if issubclass(kind, kinds)}
@@ -56,8 +59,9 @@ def _search_owners(outgoing: frozenset[int], _inodes: object, *, are_shared: boo
                 outgoing -= {getattr(each, attribute).fileno()}
     if outgoing:
         return "the kernel has an open connection"
-    pipes = [k.stdin for k in instances(objects, _PROGRAM) if getattr(k, "stdout", None)]
+    programs = map(vars, instances(objects, _PROGRAM))
+    pipes = [each.get("stdin") for each in programs if is_lazy or each.get("stdout")]
     pipes += (each for each in instances(objects, _PIPE) if each.readable and each.writable)
     if any(each is not None and not each.closed for each in pipes):
-        return "the kernel has pipes to and from a subprocess"
+        return "the kernel has a pipe to a subprocess"
     return ""
