@@ -112,6 +112,18 @@ with concurrent.futures.ThreadPoolExecutor(1, "fetch") as pool:
     assert shown.text == "the thread 'fetch_0' runs in the kernel\nTrue\n"
 
 
+def test_a_thread_does_not_fork_while_a_cell_runs(kernel):
+    shown = kernel.run("""
+found = []
+look = lambda: found.append(obstacle_to(abs, is_lazy=False, shares_connections=False))
+beside = threading.Thread(target=look)
+beside.start()
+beside.join()
+print(*found)
+""")
+    assert shown.text == "another thread runs your code\n"
+
+
 def test_a_cache_with_a_scratch_folder_counts_once_it_is_filled(kernel):
     shown = kernel.run("""
 scratch = functools.cache(lambda: tempfile.mkdtemp(dir="."))
